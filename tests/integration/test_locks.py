@@ -30,7 +30,10 @@ def state_dir(cluster: LocalCluster) -> Path:
 def is_sealed(cluster: LocalCluster) -> bool:
     """Return True if no file in the state directory contains a plaintext private key or data key."""
     files = [path for path in state_dir(cluster).rglob("*") if path.is_file()]
-    return not any(mark in path.read_bytes() for path in files for mark in (b"PRIVATE KEY", b"DATA KEY"))
+    try:
+        return not any(mark in path.read_bytes() for path in files for mark in (b"PRIVATE KEY", b"DATA KEY"))
+    except FileNotFoundError:  # the daemon has just renamed a temporary file, so it is still sealing
+        return False
 
 
 def get_unlock_key(cluster: LocalCluster) -> str:
