@@ -153,5 +153,5 @@ def _decode_body(
         )
         return get_decoder(expected_type)(value)
     except (CodecError, ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        text = f"the {body_kind} of {declaration.tag} cannot be read: {error or type(error).__name__}"
+        text = f"the {body_kind} of {declaration.tag} cannot be read: {str(error) or type(error).__name__}"
         raise SwarmError(ErrorCode.INVALID, text) from error

@@ -202,7 +202,7 @@ def decode_batch(data: bytes) -> list[Frame]:
         batch = unpack_with_limit(data, BATCH_LISTS_MAX, raw=False, use_list=False, strict_map_key=True)
     except (ValueError, msgpack.UnpackException) as error:
         raise FrameError(
-            f"a message of {len(data)} bytes is not a batch of frames: {error or type(error).__name__}"
+            f"a message of {len(data)} bytes is not a batch of frames: {str(error) or type(error).__name__}"
         ) from error
     if type(batch) is not tuple:
         raise FrameError(f"a batch must be an array, not a {type(batch).__name__}")

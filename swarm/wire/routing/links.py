@@ -161,7 +161,7 @@ class Links:
                 frames = decode_batch(await transport.receive())
             hello = _parse_hello(frames)
         except (TransportClosed, FrameError, trio.TooSlowError) as error:
-            await self._reject_connection(transport, f"no Hello message received: {error or 'no data arrived'}")
+            await self._reject_connection(transport, f"no Hello message received: {str(error) or 'no data arrived'}")
             return None
         refusal = self._find_rejection_reason(transport.peer, hello)
         if not refusal:

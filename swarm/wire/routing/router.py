@@ -173,7 +173,7 @@ class Router:
             with trio.fail_after(LEADER_LINK_TIMEOUT_S):
                 return await self._leader_link()
         except (DialError, trio.TooSlowError) as error:
-            text = f"the leader cannot be reached: {error or 'no answer in time'}"
+            text = f"the leader cannot be reached: {str(error) or 'no answer in time'}"
             raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared)) from error
 
     # --- calls from peers -------------------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False)
             "the server closed the connection after the TLS handshake: the server rejected this node's certificate "
             "(expired, or from another cluster), or is stopping"
         )
-    return f"the handshake failed: {error or type(error).__name__}"
+    return f"the handshake failed: {str(error) or type(error).__name__}"
 
 
 def explain_os_error(error: OSError) -> str:
