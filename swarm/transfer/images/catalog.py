@@ -53,7 +53,9 @@ class CatalogEntry:
 
     def summarize(self) -> ImageSummary:
         """Return the fields that the daemon needs."""
-        return ImageSummary(self.digest, self.name, self.id, self.size_bytes, self.is_fetched, self.used_at)
+        # The size comes from a manifest, and msgpack cannot encode integers of more than 64 bits.
+        size_bytes = max(0, min(self.size_bytes, 2**63 - 1))
+        return ImageSummary(self.digest, self.name, self.id, size_bytes, self.is_fetched, self.used_at)
 
 
 class ImageCatalog:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgpack
 import pytest
 
 from swarm.transfer.images.catalog import ImageCatalog
@@ -29,3 +30,12 @@ def test_released_file_is_read_and_rewritten_unchanged(tmp_path: Path) -> None:
 def test_corrupt_file_is_treated_as_empty(text: str, tmp_path: Path) -> None:
     (tmp_path / "images.json").write_text(text)
     assert not ImageCatalog(tmp_path / "images.json").entries
+
+
+@pytest.mark.parametrize("size_bytes", [2**64, -(2**64)])
+def test_summary_of_an_image_with_an_absurd_size_fits_in_msgpack(size_bytes: int, tmp_path: Path) -> None:
+    """Sizes come from manifests, which nothing validates. The entry is saved, so a crash would repeat at every start."""
+    (tmp_path / "images.json").write_text(RELEASED.replace('"size_bytes": 3', f'"size_bytes": {size_bytes}'))
+    entry = ImageCatalog(tmp_path / "images.json").find("sha256:c")
+    assert entry is not None
+    assert 0 <= msgpack.unpackb(msgpack.packb(entry.summarize().size_bytes)) < 2**63
