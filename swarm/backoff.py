@@ -8,7 +8,9 @@ simulations reproducible.
 from __future__ import annotations
 
 DOUBLINGS_MAX = 64
-"""Limit of the exponent. A float overflows at 1,024 doublings, which a few hours of failures would reach."""
+"""The maximum exponent used to compute a backoff delay. Without a limit, a few hours of failures would reach 1,024
+doublings and overflow a float.
+"""
 
 
 def compute_backoff_delay_s(initial_s: float, max_s: float, failures: int) -> float:
@@ -19,9 +21,10 @@ def compute_backoff_delay_s(initial_s: float, max_s: float, failures: int) -> fl
 
 
 class Backoff:
-    """The delay of a retry loop. It starts at `initial_s` and grows up to `max_s`.
+    """The backoff delay of a retry loop, which starts at `initial_s` and grows up to `max_s`.
 
-    Each increase multiplies the delay by `factor` and adds `increment_s`, which lets a delay grow that starts at zero.
+    Each increase multiplies the delay by `factor` and adds `increment_s`. The increment allows the delay to grow even
+    if it starts at zero.
     """
 
     def __init__(self, initial_s: float, max_s: float, *, factor: float = 2.0, increment_s: float = 0.0) -> None:

@@ -24,12 +24,14 @@ EXIT_CODES_HELP = (
 
 
 class ErrorReportingGroup(FullHelpGroup):
-    """A group that reports expected errors. It runs inside `LazyGroup.invoke`, which therefore also sees a Ctrl-C that
-    was wrapped in an exception group.
+    """A command group that reports expected errors without a traceback.
+
+    The error handling runs inside `LazyGroup.invoke`, so that method also sees a Ctrl-C that was originally wrapped in
+    an exception group.
     """
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command. An unhandled expected error exits with a message instead of a traceback."""
+        """Run the command. If it raises an expected error, print a message instead of a traceback and exit."""
         try:
             return super().invoke(ctx)
         except (click.ClickException, click.Abort, click.exceptions.Exit):

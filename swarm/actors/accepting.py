@@ -29,8 +29,8 @@ class AcceptingActor(Actor):
     """The base class for actors that listen on a socket. Startup raises `DialError` if the socket cannot be opened."""
 
     def __init__(self, links: Links, pending_max: int) -> None:
-        """Allow at most `pending_max` connections that have not sent their Hello yet. At the limit, a new connection
-        evicts the slowest one.
+        """Allow at most `pending_max` connections that have not sent their Hello message yet. At the limit, a new
+        connection evicts the slowest pending connection.
         """
         self._links = links
         self._pending_max = pending_max

@@ -96,9 +96,13 @@ class NodeConfig:
     availability: Availability = Availability.ACTIVE
     """The initial availability of a new node, which determines whether tasks are scheduled on it."""
     standby: bool = False
-    """Whether to wait for a Docker client to request a cluster instead of creating one at startup."""
+    """Whether to start without a cluster and wait until a Docker client requests one, instead of creating a cluster at
+    startup.
+    """
     docker_socket: str | None = None
-    """The path of the Docker API socket. See `NodeFile` for this and the following fields."""
+    """The path of the Docker API socket. This field, `docker_group`, `docker_mounts` and `http` are documented in
+    `NodeFile`.
+    """
     docker_group: str | None = None
     docker_mounts: str | None = None
     http: str | None = None
@@ -113,7 +117,9 @@ class NodeNet(Net, Protocol):
 
 
 class NodePorts(Protocol):
-    """The interface to everything that a node uses outside its own process. The simulator has its own implementation."""
+    """The interface through which a node accesses all resources outside its own process. The simulator has its own
+    implementation.
+    """
 
     clock: Clock
     entropy: Entropy
@@ -190,11 +196,11 @@ class NodePorts(Protocol):
         ...
 
     def make_volume_access(self, executor: SharesImages) -> VolumeAccess | None:
-        """Return access to the local volumes of this executor's engine; None if it has none."""
+        """Return the interface to the local volumes of the executor's engine, or None if the engine has no local volumes."""
         ...
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
-        """Return access to the host's CSI plugins, or None if the host has none."""
+        """Return the interface to the host's CSI plugins, or None if the host has no CSI plugins."""
         ...
 
     def make_tunnel_devices(self) -> TunnelDevices | None:
@@ -222,8 +228,8 @@ class NodePorts(Protocol):
         ...
 
     def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
-        """Return the local address that the hosts in `others` (host:port) are most likely to reach. `former` is the
-        previous result.
+        """Return the local address that the hosts in `others` (each given as host:port) are most likely able to reach.
+        `former` is the address that was detected last time.
         """
         ...
 
@@ -246,8 +252,8 @@ class NodePorts(Protocol):
         ...
 
     async def probe_packet_sizes(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
-        """Return the size of the largest packet to which each address replies over the devices between nodes, or 0 if
-        it never replies.
+        """Probe each address over the network devices that connect nodes. Return a mapping from each address to the
+        size of the largest packet that got a reply, or to 0 if no packet did.
 
         The result is empty if this process lacks permission to send the probes.
         """
@@ -266,7 +272,9 @@ class NodePorts(Protocol):
         ...
 
     async def check_machine(self, state: StateDir) -> MachineFacts:
-        """Measure the host's disk and the usage of its kernel tables. The call blocks for as long as the disk does."""
+        """Measure the host's disk and the usage of its kernel tables. If the disk hangs, this call blocks until the
+        disk responds.
+        """
         ...
 
     def pid(self) -> int:
@@ -322,7 +330,7 @@ class NodeContext:
             self.file = file
 
     def save_best_effort(self, file: NodeFile) -> None:
-        """Persist the node file like `save`, but keep the change in memory only if the disk is full.
+        """Persist the node file like `save`. If the disk is full, keep the change in memory instead of failing.
 
         Use this for data that the managers send again at every startup.
         """
@@ -364,7 +372,9 @@ class ManagerContext:
     began: float
     """The time at which this node became a manager or its daemon started, in seconds on the monotonic clock."""
     aside: QuarantineRegistry = field(factory=QuarantineRegistry)
-    """The objects quarantined because a planner failed on them while this manager is the leader."""
+    """The registry of objects that were quarantined because a planner failed on them. It is used while this manager is
+    the leader.
+    """
     usages: UsageTracker = field(factory=UsageTracker)
     """The resource usage of tasks, collected while this manager is the leader."""
 

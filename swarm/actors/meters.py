@@ -71,7 +71,9 @@ class Meters:
     planners: dict[str, PlannerMeter] = field(factory=dict)
 
     def get_planner_meter(self, name: str) -> PlannerMeter:
-        """Return the metrics for the named planner. They carry over when the manager becomes the leader again."""
+        """Return the metrics for the named planner. The values are kept if this manager loses leadership and later
+        regains it.
+        """
         return self.planners.setdefault(name, PlannerMeter())
 
     def reset_leader_gauges(self) -> None:

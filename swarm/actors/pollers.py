@@ -15,14 +15,16 @@ POLLERS_MAX = 64
 
 @define
 class PollingClientTracker:
-    """The clients that poll a node for the service list. Each node has one instance."""
+    """A tracker for the clients that poll a node for the service list. Each node has one tracker."""
 
     _reads: dict[str, deque[float]] = field(factory=dict)
     """The times of each client's most recent polls, keyed by the name that the client reports."""
     _has_read: trio.Event = field(factory=trio.Event)
 
     def record_poll(self, client_name: str, began_s: float) -> None:
-        """Record that a client polled the service list, and so has seen every change made before `began_s`."""
+        """Record that a client polled the service list at time `began_s`. The client has therefore seen every change
+        made before that time.
+        """
         reads = self._reads.pop(client_name, None) or deque(maxlen=POLL_DETECTION_REQUESTS)
         reads.append(began_s)
         # Reinserting keeps the dict ordered by last poll, so the least recently seen client is evicted first.

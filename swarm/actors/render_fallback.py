@@ -1,5 +1,5 @@
-"""Keeps one object that cannot be rendered from failing a whole listing, by substituting a placeholder with its basic
-facts.
+"""Substitutes a placeholder with basic details for an object that cannot be rendered, so that the rest of the listing
+still succeeds.
 
 A bug triggered by the object's data is logged once, not on every request.
 """

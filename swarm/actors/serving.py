@@ -20,8 +20,8 @@ log = logging.getLogger(__name__)
 
 LISTEN_RETRY_DELAY_S = 10.0
 DRAIN_TIMEOUT_S = 2.0
-"""Seconds to wait for in-flight responses when the node shuts down. One of them may be the response to the request that
-caused the shutdown.
+"""Seconds to wait for in-flight HTTP responses when the node shuts down. The request that triggered the shutdown may
+itself still be waiting for its response.
 """
 
 SocketOpener: TypeAlias = Callable[[], AbstractAsyncContextManager["trio.abc.Listener[trio.abc.HalfCloseableStream]"]]
@@ -40,7 +40,7 @@ class ServedSocket:
 
 
 class HttpListeners:
-    """The set of sockets on which `server` is served.
+    """The listening sockets of the HTTP server `server`.
 
     `job` runs a function until the returned scope is canceled. `log_prefix` starts the warning that is logged when a
     socket cannot be opened.

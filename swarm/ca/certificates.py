@@ -36,13 +36,15 @@ CERTIFICATE_BACKDATE_S = 3600.0
 """Seconds by which a certificate is backdated, so that hosts with slow clocks accept it right away."""
 LEAF_LIFETIME_MIN_S = 3600.0
 KEY_RANDOM_BYTES = 40
-"""The number of random bytes for a key: a P-256 scalar plus 64 bits, so that the reduction is unbiased (FIPS 186-5, A.2.1).
+"""The number of random bytes needed to generate a key: the size of a P-256 scalar plus 64 bits. The extra bits keep the
+modular reduction unbiased (FIPS 186-5, A.2.1).
 """
 CHAIN_LENGTH_MAX = 4
 """The maximum number of certificates in a chain. It allows for a leaf and a cross-signed root, with some margin."""
 PEM_SIZE_BYTES_MAX = 64 * 1024
 CERTIFICATE_CACHE_SIZE = 256
-"""The number of parsed and verified certificates to cache, since a node sees its own and the same peers' repeatedly.
+"""The number of parsed and verified certificates to cache. A node repeatedly handles the same certificates: its own and
+those of its peers.
 
 Validity dates are still checked against the clock every time.
 """
@@ -55,7 +57,9 @@ ORG_UNITS_BY_ROLE = {
 }
 _ROLES_BY_ORG_UNIT = {unit: role for role, unit in ORG_UNITS_BY_ROLE.items()}
 MANAGER_SERVER_NAME = ORG_UNITS_BY_ROLE[PeerRole.MANAGER]
-"""The TLS server name that a client expects. Only managers' certificates have it, so a worker cannot pose as a manager."""
+"""The TLS server name that clients expect from a manager. Only manager certificates contain this name, so a worker
+cannot pose as a manager.
+"""
 
 
 class CertificateExpired(CertificateError):
@@ -334,9 +338,11 @@ def _get_subject_attribute(leaf: x509.Certificate, oid: x509.ObjectIdentifier, s
 
 
 def _build_trust_path(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> tuple[x509.Certificate, ...]:
-    """Return the certificates on the path from the leaf to the first root that signed one of them, as OpenSSL would.
+    """Return the trust path of a leaf certificate. As in OpenSSL, the path ends at the first certificate in the chain
+    that a trusted root has signed, followed by that root.
 
-    The rest of the chain is ignored, because a cross-signed root remains in it after the old root has been removed.
+    The rest of the chain is ignored, because it may still contain a cross-signed root after the old root has been
+    removed.
     """
     for position, certificate in enumerate(chain):
         for root in roots:

@@ -1,7 +1,7 @@
 """Builds requests to an external CA that uses the CFSSL protocol, and validates its responses.
 
 A request specifies everything that the certificate must state about a node. The response is validated like any other
-input, because a CA that omitted the role or another name would lock nodes out or let strangers in.
+input: a certificate that lacks the role or another requested name could lock nodes out or admit unauthorized peers.
 """
 
 from __future__ import annotations

@@ -30,12 +30,13 @@ class Peer:
 
     role: PeerRole
     node_id: str = ""
-    """The node's ID, or the user's name if the caller is a user."""
+    """The caller's node ID or, if the caller is a user rather than a node, the username."""
     cluster_id: str = ""
     expires_at: float = 0.0
     """The expiry of the caller's certificate as a Unix timestamp, or 0 if it has none."""
     valid_from: float = 0.0
-    """The start of the certificate's validity. Of two certificates of one node, the one that starts later was issued later.
+    """The time at which the certificate becomes valid. If a node has two certificates, the certificate with the later
+    start time was issued more recently.
     """
 
 

@@ -68,7 +68,9 @@ def decode_data_key(data: bytes) -> bytes:
 
 
 def encode_data_keys(keys: Sequence[bytes]) -> bytes:
-    """Return the content of a file with several data keys, newest first, as it is during a key rotation."""
+    """Return the content of a file that holds several data keys, newest first. The file holds more than one key during
+    a key rotation.
+    """
     return b"".join(map(encode_data_key, keys))
 
 

@@ -1,4 +1,5 @@
-"""Decides when a node renews its certificate. The random jitter and the current time are arguments.
+"""Decides when a node renews its certificate. The functions are pure: callers pass in the current time and the random
+jitter.
 
 A certificate is renewed at a random point between 50% and 80% of its lifetime, so that nodes that joined together do
 not renew together. The hour by which a certificate is backdated does not count toward its lifetime. Otherwise, a
@@ -17,9 +18,12 @@ RENEWAL_FRACTION_MAX = 0.8
 RETRY_DELAY_INITIAL_S = 1.0
 RETRY_DELAY_MAX_S = 3600.0
 URGENT_RETRY_DELAY_MAX_S = 30.0
-"""The maximum retry delay if the certificate has expired or the role has changed. The node is unusable until it renews."""
+"""The maximum delay in seconds between renewal attempts when the certificate has expired or the node's role has
+changed. The delay is short because the node is unusable until the renewal succeeds.
+"""
 EXPIRED_CERTIFICATE_GRACE_S = 365 * 86400.0
-"""Seconds after its expiry during which the CA, and only the CA, still accepts a certificate as proof of identity.
+"""The grace period in seconds during which the CA still accepts an expired certificate as proof of identity. Only the
+CA accepts such a certificate.
 
 This lets a host that was off for months rejoin by itself. The risk is a key stolen from a discarded host whose node was
 never removed. A removed node is rejected immediately, regardless of its certificate.
@@ -28,8 +32,8 @@ never removed. A removed node is rejected immediately, regardless of its certifi
 
 @frozen
 class RenewalState:
-    """The inputs for scheduling a renewal: the certificate's validity, whether renewal is forced, and the consecutive
-    failures.
+    """The inputs for scheduling a certificate renewal: the certificate's validity period, whether renewal is forced,
+    and the number of consecutive failed attempts.
     """
 
     validity: Validity
@@ -59,7 +63,9 @@ def compute_renewal_delay_s(state: RenewalState, now: float, jitter: float) -> f
 
 
 def compute_retry_delay_s(failures: int, jitter: float, *, urgent: bool) -> float:
-    """Return the seconds to wait after this many consecutive failures: capped exponential backoff, half of which is jitter."""
+    """Return the seconds to wait after `failures` consecutive failed renewals. The delay uses capped exponential
+    backoff, and half of the delay is randomized by `jitter`.
+    """
     cap = URGENT_RETRY_DELAY_MAX_S if urgent else RETRY_DELAY_MAX_S
     pause = compute_backoff_delay_s(RETRY_DELAY_INITIAL_S, cap, failures)
     return pause * (0.5 + jitter / 2)

@@ -1,8 +1,8 @@
-"""Supports root rotation: cross-signs the new root with the old one, and validates a root that an operator supplies.
+"""Supports root rotation: cross-signs the new root with the old root, and validates a root that an operator supplies.
 
-The old root signs a second certificate for the new root's name and key. It is sent along with a node's certificate, so
-that a peer that trusts only the old root can still build a chain, and nodes may migrate in any order. Serial numbers
-and times are arguments.
+The old root signs a second certificate for the new root's name and key. Each node sends this cross-signed certificate
+along with its own, so a peer that trusts only the old root can still build a chain, and nodes may migrate in any order.
+Callers pass in the serial numbers and the current time.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ def load_first_root(root_pem: bytes) -> x509.Certificate:
 
 @lru_cache(maxsize=CERTIFICATE_CACHE_SIZE)
 def hash_root_key(root_pem: bytes) -> str:
-    """Return the SHA-256 digest, in hex, of the first root's key. It equals `hash_issuer_key` for certificates that
-    root signed.
+    """Return the SHA-256 digest, in hex, of the key of the first root in `root_pem`. `hash_issuer_key` returns the same
+    digest for any certificate signed by that root.
     """
     return hash_public_key(load_first_root(root_pem))
 
@@ -122,7 +122,9 @@ def _get_basic_constraints(root: x509.Certificate) -> x509.BasicConstraints | No
 
 
 def _get_subject_key_id(root: x509.Certificate) -> x509.SubjectKeyIdentifier:
-    """Return the key identifier by which certificates that this root issues refer to its key."""
+    """Return the root's subject key identifier. Certificates issued by the root use this identifier to refer to the
+    root's key.
+    """
     try:
         found = root.extensions.get_extension_for_oid(ExtensionOID.SUBJECT_KEY_IDENTIFIER).value
         assert isinstance(found, x509.SubjectKeyIdentifier)

@@ -1,8 +1,9 @@
-"""Creates and checks join tokens, `SWARM-1-<digest>-<secret>`, which are all that a new node needs to join.
+"""Creates and validates join tokens of the form `SWARM-1-<digest>-<secret>`. A token is the only credential that a new
+node needs to join.
 
 The digest identifies the cluster's root certificate, so a joining node can recognize the right cluster over an
-untrusted network. The cluster checks the secret, and has one for each role. The random bytes of a secret are an
-argument. A token never appears in an error message.
+untrusted network. The cluster keeps one secret for each role and checks the token's secret against them. Callers supply
+the random bytes for a new secret. A token never appears in an error message.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ _TOKEN_HINT = (
 
 
 class TokenError(Exception):
-    """Raised when a string is not a join token, or is for another cluster. The message explains how to get the right one."""
+    """Raised when a string is not a join token, or is a token for another cluster. The message explains how to get the
+    correct token.
+    """
 
 
 @frozen
@@ -51,7 +54,9 @@ def generate_token(root_pem: bytes, random_bytes: bytes) -> str:
 
 
 def compute_root_digest(root_pem: bytes) -> str:
-    """Return the digest of the trusted roots that tokens contain: the SHA-256 of the normalized bundle, in base 36."""
+    """Return the digest that identifies the trusted roots in a join token: the SHA-256 of the normalized bundle, in
+    base 36.
+    """
     return _encode_base36(hashlib.sha256(normalize_bundle(root_pem)).digest(), DIGEST_LENGTH)
 
 
@@ -61,7 +66,7 @@ def hash_token_secret(token: JoinToken) -> str:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Parse a join token, ignoring surrounding whitespace and quotes. Raises `TokenError` for any other deviation."""
+    """Parse a join token, ignoring surrounding whitespace and quotes. Raises `TokenError` if the token is malformed."""
     token = text.strip().strip("'\"")
     if not token:
         raise TokenError(f"the join token is empty; {_TOKEN_HINT}")

@@ -1,4 +1,6 @@
-"""Generates key pairs for the encrypted tunnels between nodes: X25519 (RFC 7748), in base64 as WireGuard's tools use it."""
+"""Generates X25519 (RFC 7748) key pairs for the encrypted tunnels between nodes. Keys are base64-encoded, as in the
+WireGuard tools.
+"""
 
 from __future__ import annotations
 

@@ -49,7 +49,9 @@ def create(
 
 
 def _is_encrypted(options: Sequence[str]) -> bool:
-    """Return True if `--opt encrypted`, the only supported Docker option, is given. As in Docker, its value is ignored."""
+    """Return True if the options include `encrypted`, which is the only supported Docker network option. As in Docker,
+    the option's value is ignored.
+    """
     for text in options:
         if text.partition("=")[0] != "encrypted":
             raise ValueError(f"--opt {text!r} is not supported: networks support only --opt encrypted and --mtu")

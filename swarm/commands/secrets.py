@@ -64,7 +64,7 @@ def update(
     label_rm: Sequence[str],
     wait: WaitOptions,
 ) -> None:
-    """Store a new version, and wait until the tasks of all services that use it have been updated."""
+    """Store a new version of a secret or config, and wait until all services that use it have updated their tasks."""
     if file is None and not label_add and not label_rm:
         exit_with_usage_error(
             f"nothing to change: write swarm {kind.value} update {name} FILE, or - for standard input"
@@ -103,7 +103,9 @@ def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
 
 
 def _read_content(kind: FileKind, name: str, file: str) -> bytes:
-    """Read the content to store, unmodified. Exit with a usage error if it exceeds the limit, without reading the rest."""
+    """Read the content of a secret or config, without modifying it. If the content exceeds the size limit, stop reading
+    and exit with a usage error.
+    """
     bytes_max = FILE_BYTES_MAX[kind]
     if file == "-":
         data = _prompt_for_content(kind, name) if sys.stdin.isatty() else sys.stdin.buffer.read(bytes_max + 1)
@@ -122,9 +124,9 @@ def _read_content(kind: FileKind, name: str, file: str) -> bytes:
 
 
 def warn_about_trailing_newline(kind: FileKind, name: str, data: bytes) -> None:
-    """Warn if a single-line secret ends with a newline, as editors and `echo` write it.
+    """Warn if a single-line secret ends with a newline, which editors and `echo` typically add.
 
-    The newline makes a password invalid. Multi-line keys need it, so they get no warning.
+    A trailing newline makes a password invalid. Multi-line keys need the newline, so they cause no warning.
     """
     if kind is FileKind.SECRET and data.find(b"\n") == len(data) - 1 >= 0:
         output.note(f"warning: secret {name} ends with a newline, as added by editors and echo; printf %s omits it")
@@ -159,7 +161,9 @@ FILTER_KEYS: dict[str, Callable[[FileView], list[str]]] = {
 
 
 def format_consumers(view: FileView) -> str:
-    """List the services that use a secret or config, marking those whose tasks have or may have an older version."""
+    """Format the list of services that use a secret or config. Mark each service whose tasks may still be using an
+    older version.
+    """
     return ", ".join(map(_format_consumer, view.users))
 
 

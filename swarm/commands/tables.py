@@ -29,7 +29,9 @@ from swarm.wire.messages.control import NodeView, ServiceView
 
 SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
 NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
-"""The columns of the node table. Availability has no column: most nodes are active, and STATUS shows it for the others."""
+"""The column headers of the node table. There is no availability column, because most nodes are active. The STATUS
+column shows the availability of any node that is not active.
+"""
 
 
 # --- services --------------------------------------------------------------------------------------------------------
@@ -59,7 +61,8 @@ def format_mode(mode: ServiceMode) -> str:
 
 
 def format_replicas(view: ServiceView) -> str:
-    """Format the running and desired task counts, such as `2/3`, with completed tasks and any per-node limit.
+    """Format the running and desired task counts, such as `2/3`, followed by the number of completed tasks and the
+    per-node limit, if any.
 
     `2/2, keeps failing` means that the tasks exit shortly after each start.
     """
@@ -138,10 +141,11 @@ def format_node_status(node: Node) -> str:
 
 
 def format_manager_status(view: NodeView) -> str:
-    """Format the MANAGER column: `Leader`, `Reachable` or `Unreachable`, with any lag in log entries. Empty for a worker.
+    """Format the MANAGER column: `Leader`, `Reachable` or `Unreachable`, plus the number of log entries by which the
+    manager lags, if any. Return an empty string for a worker.
 
-    A manager that is not a Raft member is `Joining` or `Demoting`, or `Lost` if the node is also down (a new cluster
-    was forced without it).
+    A manager that is not a Raft member is shown as `Joining` or `Demoting`. If its node is also down, it is shown as
+    `Lost`, which means that a new cluster was forced without it.
     """
     if view.node.role is not Role.MANAGER:
         return "Promoting" if view.node.spec.desired_role is Role.MANAGER else ""

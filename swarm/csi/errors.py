@@ -1,4 +1,6 @@
-"""Defines the error of a CSI call. It is separate from the client, because every node may have to report it."""
+"""Defines the exception raised by a failed CSI call. The exception is kept separate from the CSI client, because any
+node may have to report it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Defines the Container Storage Interface (version 1) calls that a cluster needs: 14 of the specification's 32.
+"""Defines the Container Storage Interface (version 1) calls that the cluster uses, which are 14 of the 32 calls in the
+specification.
 
 The field numbers are those of the specification's `csi.proto`.
 """
@@ -24,7 +25,9 @@ VOLUME_SCHEMA: MessageSchema = {
     "accessible_topology": (5, [TOPOLOGY_SCHEMA]),
 }
 CAPABILITIES_REPLY_SCHEMA: MessageSchema = {"capabilities": (1, [{"one": (1, {"type": (1, int)})}])}
-"""The reply to a capabilities call. The field `one` stands for the specification's `service` or `rpc`."""
+"""The message schema of the reply to a CSI capabilities call. The field named `one` corresponds to the field that the
+specification calls `service` or `rpc`.
+"""
 
 CSI_METHODS: dict[str, tuple[MessageSchema, MessageSchema]] = {
     "Identity/GetPluginInfo": ({}, {"name": (1, str), "vendor_version": (2, str)}),

@@ -111,7 +111,9 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
 
 
 def _read_value(data: bytes, offset: int, wire_type: int) -> tuple[int | bytes | None, int]:
-    """Return a field's value and the offset that follows it. The value is None for fixed-width types, which no table uses."""
+    """Return a field's value and the offset of the next field. The value is None for fixed-width wire types, which none
+    of the schemas use.
+    """
     if wire_type == VARINT:
         return _read_varint(data, offset)
     value: bytes | None = None

@@ -25,19 +25,20 @@ GRPC_STATUS_CODES = (
 )  # fmt: skip
 """The names of the gRPC status codes, indexed by number."""
 RESPONSE_BYTES_MAX = 32 << 10
-"""The size limit for a response. The CSI specification limits strings to 128 bytes and maps to 4 KiB, and decoding runs
-on the event loop at up to 2 us a byte.
+"""The maximum size of a CSI response in bytes. The limit is low because decoding blocks the event loop for up to 2
+microseconds per byte. The CSI specification limits strings to 128 bytes and maps to 4 KiB.
 """
 CALL_RECEIVED_BYTES_MAX = 96 << 10
 """The size limit for all frames of one call, so that a plugin cannot keep the node busy with empty frames."""
 RECEIVE_CHUNK_BYTES = 4 << 10
-"""The number of bytes parsed in one turn of the event loop: 455 frames at most."""
+"""The maximum number of bytes parsed per iteration of the event loop. A chunk of this size holds at most 455 HTTP/2 frames.
+"""
 _STREAM_ID = 1
 
 
 async def call(socket: str, method: str, request: bytes, timeout_s: float) -> bytes:
-    """Send one request and return the response. Raises `CsiCallError`, also if the plugin is unreachable, times out, or
-    does not speak gRPC.
+    """Send one gRPC request and return the response. Raises `CsiCallError` if the call fails, including when the plugin
+    is unreachable, times out, or does not speak gRPC.
     """
     with trio.move_on_after(timeout_s):
         try:

@@ -38,7 +38,9 @@ Bridges = Mapping[str, Bridge]
 
 
 def translate_container(container: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
-    """Return a listed or inspected container with its bridge names and IDs replaced by those of the cluster networks."""
+    """Return a container's JSON from a list or inspect response, with bridge names and IDs replaced by the names and
+    IDs of the cluster networks.
+    """
     host, settings = container.get("HostConfig") or {}, container.get("NetworkSettings") or {}
     networks = {}
     for name, endpoint in (settings.get("Networks") or {}).items():
@@ -55,7 +57,9 @@ def translate_container(container: dict[str, Any], bridges: Bridges) -> dict[str
 
 
 def translate_event(event: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
-    """Return an engine event with any bridge replaced by its cluster network, as when a container is connected to one."""
+    """Return an engine event with any bridge replaced by the corresponding cluster network. For example, a bridge
+    appears in the event for connecting a container to a network.
+    """
     actor = event.get("Actor") or {}
     attributes = actor.get("Attributes") or {}
     bridge = bridges.get(attributes.get("name", "")) if event.get("Type") == "network" else None
@@ -66,9 +70,9 @@ def translate_event(event: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
 
 
 def translate_filters(filters: Mapping[str, Collection[str]], bridges: Bridges) -> dict[str, dict[str, bool]]:
-    """Return the filters with the bridge of each named cluster network added.
+    """Return a copy of the filters in which each cluster network is accompanied by its bridge.
 
-    The original names are kept, since they may also refer to the engine's own networks.
+    The original network names are kept, because they may also refer to the engine's own networks.
     """
     found = {key: dict.fromkeys(values, True) for key, values in filters.items()}
     for who in filters.get("network", ()):

@@ -1,7 +1,8 @@
 """Converts the cluster object to Docker API JSON, and parses the cluster settings that clients send. Pure.
 
-Clients send back all settings to change one of them. Settings that have no effect here are therefore still stored as
-sent: `KeepOldSnapshots`, and the two Raft ticks, which have no effect on a running Docker Swarm either.
+To change one setting, a client sends back all of the settings. Therefore, even settings that have no effect in this
+cluster are stored as sent. These are `KeepOldSnapshots` and the two Raft tick settings, which have no effect on a
+running Docker Swarm either.
 """
 
 from __future__ import annotations
@@ -61,7 +62,9 @@ DOCKER_DEFAULT_POOL = ("10.0.0.0/8",)
 
 
 def is_docker_default_pool(pools: tuple[str, ...], prefix: int) -> bool:
-    """Return True if the pool settings are Docker's defaults. Networks then get larger subnets that hold more nodes."""
+    """Return True if the address pool settings are Docker's defaults. In that case, the cluster gives its networks
+    larger subnets, which can hold more nodes.
+    """
     return pools == DOCKER_DEFAULT_POOL and prefix in (0, CUSTOM_POOL_PREFIX)
 
 
@@ -76,7 +79,7 @@ _FORCE_ROTATE_FIELD = FieldMapping(
     "ForceRotate", "root_changes", OptionalSetting(make_unsigned_converter(), zero_counts=True)
 )
 _IGNORED_CONVERTER = ValueConverter(lambda _: None, lambda _: None)
-"""The converter for fields that are not settings. `parse_root_ca` parses them instead."""
+"""A no-op converter for the fields that are not cluster settings. These fields are parsed by `parse_root_ca` instead."""
 _ROOT_CA_FIELDS = [
     FieldMapping(key, "", _IGNORED_CONVERTER) for key in ("SigningCACert", "SigningCAKey", "ExternalCAs")
 ]
@@ -163,7 +166,9 @@ def parse_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSe
 # --- the root certificate that `docker swarm ca --rotate` and `docker swarm init` send among the settings ------------
 @frozen
 class RequestedRootCa:
-    """The root CA that a client requested. If it has no certificate, the managers generate one."""
+    """The root CA that a client requested. If the request includes no certificate, the managers generate a root
+    certificate.
+    """
 
     certificate: bytes = field(default=b"", repr=False)
     key: bytes = field(default=b"", repr=False)

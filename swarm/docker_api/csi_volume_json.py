@@ -24,7 +24,9 @@ _PUBLISH_STATES = {
 
 # --- rendering -----------------------------------------------------------------------------------------------------
 def render_volume(volume: CsiVolume) -> dict[str, Any]:
-    """Return a CSI volume as Docker API JSON, without the context values that only its nodes may see."""
+    """Return a CSI volume as Docker API JSON. The volume's context values are omitted, because only the nodes that use
+    the volume may see them.
+    """
     spec = volume.spec
     about: dict[str, Any] = {
         **render_object_meta(volume.number, volume.version, volume.created_at, volume.created_at),

@@ -1,6 +1,7 @@
 """Converts cluster events to the Docker API format. Pure.
 
-Docker has no events for swarm tasks or settings. Its volume events describe mounts on one engine, so ours are omitted.
+Docker has no events for swarm tasks or settings. The cluster's volume events are omitted too, because Docker's volume
+events describe mounts on a single engine.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ class ApiEvent:
         }
 
     def matches(self, filters: Filters) -> bool:
-        """Return True if the event matches the filters. A filter on an object of another type excludes it."""
+        """Return True if the event matches the filters. The event does not match if a filter selects an object of a
+        different type.
+        """
         known = {"type": self.type, "event": self.action, "scope": "swarm"}
         for key, wanted in filters.values.items():
             if key in known:

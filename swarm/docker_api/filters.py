@@ -31,15 +31,19 @@ At this limit, the worst expression takes a few milliseconds per 63-character na
 _BRANCH_PATTERN = re.compile(r"[*+{(]|(?<![*+?}(])\?")
 """Matches each construct that makes a regular expression backtrack. `.*?` and `(?:` count as one each."""
 _UNBOUNDED_REGEX_PATTERN = re.compile(r"\)[*+{]|\(\?[a-zA-Z]*x")
-"""Matches a repeated group, or verbose mode, in which whitespace could hide one. Docker has no verbose mode."""
+"""Matches regex syntax that filters may not use: a repeated group, or verbose mode. Verbose mode is included because
+whitespace could hide a repeated group, and Docker does not support that mode anyway.
+"""
 FILTER_VALUES_MAX = 2_000
 """The maximum number of filter values in a request. Each is compared with every listed object."""
 FILTER_REGEXES_MAX = 100
 """The maximum number of regular expressions for one filter key."""
 _PATHS_PER_REPETITION = 16
-"""The number of alternatives that cost as much as one repetition, in a name of 63 characters."""
+"""The estimated number of backtracking paths that one regex repetition adds when it is matched against a 63-character
+name. A repetition costs as much as this many alternatives.
+"""
 BACKTRACKING_PATHS_MAX = _PATHS_PER_REPETITION**REGEX_BRANCHES_MAX + FILTER_REGEXES_MAX
-"""The maximum number of backtracking paths through all expressions of one filter key."""
+"""The maximum total number of backtracking paths across all regular expressions of one filter key."""
 _NEVER_MATCHING_PATTERN = re.compile(r"(?!)")
 
 
@@ -55,11 +59,12 @@ class Filters:
         return not wanted or any(map(test, wanted))
 
     def matches_prefix(self, key: str, *texts: str) -> bool:
-        """Return True if the key has no values, or if one of the texts starts with one of its values."""
+        """Return True if any of `texts` starts with any of the filter values for `key`, or if `key` has no filter values."""
         return self.matches_any(key, lambda value: any(text.startswith(value) for text in texts))
 
     def matches_regex(self, key: str, text: str) -> bool:
-        """Return True if the key has no values, or if the text matches one of them as a regular expression.
+        """Return True if `text` matches any of the regular expressions given as filter values for `key`, or if `key`
+        has no filter values.
 
         Docker supports regular expressions for network names and IDs.
         """
@@ -81,7 +86,7 @@ def _has_label(labels: Mapping[str, str], label_filter: str) -> bool:
 
 @lru_cache(maxsize=16)
 def _compile_expressions(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
-    """Compile the expressions of one key. Raises INVALID if matching them all could take too long."""
+    """Compile the regular expressions of one filter key. Raises INVALID if matching all of them could take too long."""
     if len(texts) > FILTER_REGEXES_MAX:
         why = f"{FILTER_REGEXES_MAX} are allowed"
         raise SwarmError(ErrorCode.INVALID, f"filters: {len(texts)} regular expressions are too complex; {why}")
@@ -96,10 +101,12 @@ def _compile_expressions(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
 
 
 def _estimate_backtracking_paths(text: str) -> float:
-    """Return an upper bound of the backtracking paths through an expression, without parsing it.
+    """Return an upper bound on the number of backtracking paths through a regular expression, without parsing the
+    expression.
 
-    The alternatives of consecutive groups multiply, and the product is largest if they are spread evenly. Without groups
-    they only add up, which the length limit covers.
+    With consecutive groups, the number of paths is the product of each group's number of alternatives. That product is
+    largest when the alternatives are spread evenly across the groups. Without groups, the number of paths grows only
+    linearly, so the limit on the expression's length is enough.
     """
     groups = text.count("(")
     repetitions = len(_BRANCH_PATTERN.findall(text)) - groups
@@ -165,9 +172,10 @@ def parse_enum_filter(filters: Filters, key: str, states: Mapping[str, State]) -
 
 
 def parse_until_filter(filters: Filters, now: Instant) -> Instant:
-    """Return the `until` filter, the time by which an object must have been created, or `now` if it is absent.
+    """Return the cutoff time from the `until` filter, or `now` if the filter is absent. Only objects created by that
+    time match.
 
-    The value is a Unix timestamp, a date, or an age such as `24h`. Raises INVALID for anything else.
+    The value is a Unix timestamp, a date, or an age such as `24h`. Raises INVALID for any other value.
     """
     texts = [*filters.values.get("until", ())]
     if not texts:

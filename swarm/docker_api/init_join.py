@@ -49,12 +49,14 @@ class InitRequest:
     availability: Availability
     settings: ClusterSettings
     root: RequestedRootCa
-    """The requested root CA. If it has no certificate, the node generates one."""
+    """The requested root CA. If the request includes no certificate, the node generates a root certificate."""
 
 
 @frozen
 class ForceNewClusterRequest:
-    """The body of `POST /swarm/init` with `ForceNewCluster`, for a manager that continues alone after losing the others."""
+    """The body of a `POST /swarm/init` request with `ForceNewCluster`, which makes a surviving manager form a new
+    cluster after the other managers are lost.
+    """
 
     advertise: str
     """The advertise address as `host:port`, or empty to keep the current one."""
@@ -63,8 +65,8 @@ class ForceNewClusterRequest:
     root: RequestedRootCa
 
     def merge_settings(self, current: ClusterSettings) -> ClusterSettings:
-        """Return the new cluster settings. Autolock is never turned off, since clients send the flag even if it was not
-        set.
+        """Return the current cluster settings merged with the settings in this request. The request can turn autolock
+        on but never off, because clients send the autolock flag even when the user did not set it.
         """
         return evolve(parse_settings(self.spec, current), autolock=current.autolock or self.autolock)
 
@@ -116,8 +118,8 @@ def parse_init_request(body: object, resolve_interface: InterfaceResolver) -> In
 def parse_force_new_cluster_request(
     body: dict[str, object], listen: str, resolve_interface: InterfaceResolver
 ) -> ForceNewClusterRequest:
-    """Parse a `ForceNewCluster` request for a manager that listens on `listen`. Raises INVALID for settings that cannot
-    change.
+    """Parse a `ForceNewCluster` request for a manager that listens on `listen`. Raises INVALID if the request tries to
+    change an immutable setting.
     """
     fields = JsonField(body).fields()
     asked = parse_init_request({**body, "ListenAddr": listen}, resolve_interface)

@@ -13,7 +13,9 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 INT64_MAX = (1 << 63) - 1
 ERROR_PATH_DEPTH_MAX = 4
-"""The maximum number of levels below an unknown field that an error names. Docker's own fields nest this deep."""
+"""The maximum number of nested levels below an unknown field to include in the path in an error message. Docker's own
+fields are nested up to this depth.
+"""
 
 
 @frozen
@@ -135,7 +137,9 @@ def _find_innermost_field(json_field: JsonField) -> JsonField:
 
 
 def _is_empty(value: Any) -> bool:
-    """Return True if a value is falsy or an object of only empty values. Iterative, since the client controls the depth."""
+    """Return True if a value is falsy, or is an object that contains only empty values. The check is iterative rather
+    than recursive, because the client controls the nesting depth.
+    """
     left = [value]
     while left:
         if isinstance(item := left.pop(), dict):

@@ -38,7 +38,9 @@ def render_network(network: Network) -> dict[str, Any]:
 
 
 def render_predefined_network(name: str) -> dict[str, Any]:
-    """Return a predefined network (`host` or `bridge`) as JSON. Clients look it up before they create a service on it."""
+    """Return a predefined network (`host` or `bridge`) as JSON. Clients look up a network before they create a service
+    that uses it.
+    """
     return _render_network_defaults(name, derive_id("network", name), name)
 
 
@@ -70,7 +72,9 @@ def _render_network_options(network: Network) -> dict[str, str]:
 
 
 def render_network_services(index: ObjectIndex, network: Network) -> dict[str, Any]:
-    """Return the services on a network with the addresses of their running tasks, which the `verbose` parameter adds."""
+    """Return the services on a network, with the addresses of their running tasks. The API includes this information
+    when the `verbose` parameter is set.
+    """
     view, found = index.view, {}
     for service in view.services():
         if all(make_network_key(use.name) != network.id for use in service.spec.task.networks):
@@ -108,7 +112,8 @@ def render_attached_network(network: Network) -> dict[str, Any]:
 def _render_subnets(network: Network) -> list[dict[str, str]]:
     """Return the network's subnets, each with its first address as the nominal gateway.
 
-    Clients that specified a gateway later compare it with this one. Tasks actually use their node's gateway.
+    A client that specified a gateway later compares it with the reported gateway. Tasks actually use their own node's
+    gateway.
     """
     subnets = [subnet for subnet in (network.subnet, network.subnet_ipv6) if subnet]
     return [{"Subnet": subnet, "Gateway": str(ip_network(subnet)[1])} for subnet in subnets]
@@ -162,7 +167,7 @@ def parse_network_spec(body: object) -> NetworkSpec:
 
 
 def _parse_subnets(ipam: JsonField) -> tuple[str, str]:
-    """Return the requested IPv4 and IPv6 subnets. Each is empty if the cluster is to choose it."""
+    """Return the requested IPv4 and IPv6 subnets. An empty string means that the cluster chooses the subnet."""
     fields = ipam.fields()
     fields.refuse_unknown(("Driver", "Config"))
     if fields["Driver"].text() not in ("", "default"):

@@ -23,9 +23,11 @@ from swarm.model.states import UpdateState
 from swarm.plan.services.revise import is_job
 
 CACHE_ENTRIES_MAX = 20_000
-"""The maximum number of entries in each of the service and task spec caches, about 20 MB each.
+"""The maximum number of entries in the service spec cache and in the task spec cache. Each cache uses about 20 MB when
+full.
 
-With more services than this, every list is encoded from scratch, because each entry is evicted before its next use.
+If the cluster has more services than this limit, every list response is encoded from scratch, because each entry is
+evicted before its next use.
 """
 DEFAULT_STOP_GRACE_NS = 10_000_000_000
 
@@ -117,7 +119,7 @@ def render_placeholder_service(service: Service) -> dict[str, Any]:
 
 
 def render_version_index(number: int) -> dict[str, int]:
-    """Return a version or job iteration as JSON. Like Docker, omit the index if it is 0."""
+    """Return an object version or a job iteration number as Docker API JSON. As in Docker, the index is omitted if it is 0."""
     return {"Index": number} if number else {}
 
 
@@ -158,10 +160,10 @@ def _render_update_status(status: UpdateStatus) -> dict[str, Any]:
 
 
 def _render_service_status(index: ObjectIndex, service: Service) -> dict[str, int]:
-    """Return the service's task counts.
+    """Return the service's running, desired and completed task counts.
 
-    As in Docker, a replicated job's desired count is its concurrency, even after it completes, and only jobs have
-    completed tasks.
+    As in Docker, a replicated job's desired count is its maximum concurrency, even after the job completes. The
+    completed count is always 0 for a service that is not a job.
     """
     counts, mode = index.count_tasks(service), service.spec.mode
     desired = mode.max_concurrent if isinstance(mode, ReplicatedJob) else counts.desired

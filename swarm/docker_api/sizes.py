@@ -11,9 +11,11 @@ from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 JSON_SEPARATORS_MAX = 120_000
-"""The maximum number of commas and opening brackets in a body, even inside strings. It bounds the JSON values."""
+"""The maximum number of commas and opening brackets in a request body, including those inside strings. This count is an
+upper bound on the number of JSON values.
+"""
 LIST_OBJECTS_MAX = MOUNTS_MAX
-"""The maximum number of objects in a list other than the ports."""
+"""The maximum number of objects in any JSON list in a request, except the list of ports."""
 
 
 def has_too_many_values(body: bytes) -> bool:
@@ -22,7 +24,7 @@ def has_too_many_values(body: bytes) -> bool:
 
 
 def check_service_size(body: object) -> None:
-    """Raise INVALID if the JSON of a service has longer lists or maps than a spec may have."""
+    """Raise INVALID if any list or map in a service's JSON exceeds the size limits for a spec."""
     pending: list[tuple[str, object]] = [("the body", body)]
     list_entries = 0
     while pending:

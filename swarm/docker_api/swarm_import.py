@@ -153,7 +153,9 @@ def _convert_network(network_json: Mapping[str, Any]) -> NetworkSpec:
 
 # --- conflicts with the original service ---------------------------------------------------------------------------
 def describe_held_resources(service: ImportableService) -> str:
-    """Describe the data and host ports that the original tasks hold and the imported tasks would need. Return "" if none."""
+    """Describe the data and host ports that the Docker Swarm tasks are using and that the imported tasks would also
+    need. Return an empty string if there are no such resources.
+    """
     if not service.runs_on:
         return ""
     places = [
@@ -169,8 +171,9 @@ def describe_held_resources(service: ImportableService) -> str:
 def pin_to_volume_node(service: ImportableService, nodes: Collection[str]) -> ServiceSpec:
     """Return the service's spec, constrained to the node that has its volume. `nodes` are the cluster's hostnames.
 
-    Docker Swarm does not pin such a service, but its tasks rarely move. Here they could start on any node, with an
-    empty volume. Raises `SwarmError` if the node is not in the cluster.
+    Docker Swarm does not pin such a service to a node, but its tasks rarely move. After the import, an unconstrained
+    task could start on any node and get an empty volume. Raises `SwarmError` if the volume's node is not in the
+    cluster.
     """
     spec, volumes = service.spec, _list_local_volumes(service.spec)
     if not volumes or len(service.runs_on) != 1 or not isinstance(spec.mode, Replicated):

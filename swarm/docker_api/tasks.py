@@ -14,7 +14,7 @@ from swarm.model.states import TaskState
 
 
 def encode_task(index: ObjectIndex, spec_cache: SpecJsonCache, task: Task) -> bytes:
-    """Return a task's encoded JSON, or empty bytes if it has meanwhile been removed along with its service."""
+    """Return a task's encoded JSON. Return empty bytes if the task and its service have been removed in the meantime."""
     revision = index.view.revision(task.service_id, task.revision)
     if revision is None:
         return b""

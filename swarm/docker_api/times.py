@@ -34,5 +34,7 @@ def render_object_meta(id: str, version: int, created_at: Instant, updated_at: I
 
 
 def to_unix_nanoseconds(time: Instant) -> int:
-    """Return nanoseconds since the Unix epoch, rounded to microseconds because a float is not more precise than that."""
+    """Convert a time to nanoseconds since the Unix epoch. The result is rounded to microseconds, which is the precision
+    of a float timestamp.
+    """
     return int(time) * 1_000_000_000 + round((time - int(time)) * 1_000_000) * 1000

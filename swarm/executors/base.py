@@ -31,7 +31,7 @@ if TYPE_CHECKING:  # the CLI uses these types and must not import trio for them
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Look up names that were released as part of this module but are now defined with the optional capabilities."""
+        """Resolve names that have moved from this module to `capabilities.py`, for backward compatibility."""
         if name.startswith("__"):  # every `from ... import` probes `__path__`, which must not load `capabilities`
             raise AttributeError(name)
         from swarm.executors import capabilities
@@ -53,13 +53,14 @@ class Workload:
     generic: tuple[GenericResource, ...] = ()
     description: NodeDescription = NodeDescription()
     networks: tuple[NodeNetwork, ...] = ()
-    """This node's part of each network in `spec.task.networks`, in the same order and already connected. Guaranteed to
-    be set only for a controller that prepares or starts the task.
+    """This node's allocation on each network in `spec.task.networks`, in the same order. The node is already connected
+    to these networks. The field is guaranteed to be set only for a controller that prepares or starts the task.
     """
     files_dir: str = ""
-    """The in-memory directory that holds the task's secrets and configs. Before `prepare` or `start` is called, it
-    contains every file in `spec.task.files` (see `path_of`), readable only by the daemon's user. The agent deletes it
-    when the task has exited.
+    """The in-memory directory that holds the task's secrets and configs.
+
+    Before `prepare` or `start` is called, the directory contains every file in `spec.task.files` (see `path_of`). The
+    files are readable only by the daemon's user. The agent deletes the directory when the task has exited.
     """
     volume_dirs: tuple[str, ...] = ()
     """The directories at which the agent has mounted the task's CSI volumes. They appear in the spec as bind mounts."""
@@ -90,8 +91,8 @@ class Running:
     the host's own addresses.
     """
     hostname: str = ""
-    """The container's hostname, which other containers on its networks can resolve. Empty if the hostname is a prefix
-    of `handle`.
+    """The container's hostname, which other containers on its networks can resolve. Empty if the hostname is just a
+    prefix of the workload's ID (`handle`).
     """
     image_volumes: tuple[str, ...] = ()
     """The mount points of anonymous volumes that the image declares and that no mount in the spec covers."""
@@ -166,8 +167,10 @@ class LogLine:
 
 @frozen
 class LogOptions:
-    """The options that select log lines: the last `tail` lines (all if None) written at or after `since`, followed by
-    new lines if `follow` is set.
+    """The options that select which log lines to return.
+
+    The result consists of the last `tail` lines written at or after `since`, or all such lines if `tail` is None. If
+    `follow` is set, new lines are streamed afterward.
     """
 
     follow: bool = False
@@ -175,10 +178,11 @@ class LogOptions:
     since: Instant | None = None
     streams: tuple[Stream, ...] = field(default=(Stream.STDOUT, Stream.STDERR))
     joined: bool = False
-    """True if the reader accepts several lines per item (see `LogLine`), which is many times faster. An executor may
-    ignore this option.
+    """True if the reader accepts several lines in one `LogLine`, which is many times faster. An executor may ignore
+    this option.
 
-    When following, an empty piece may mark the point at which all preexisting output has been sent.
+    When following logs, the executor may send an empty `LogLine` that ends with `LineEnd.PIECE` to signal that all
+    existing output has been sent.
     """
     text: str = ""
     """A substring that lines must contain. The node filters out other lines, so executors do not have to."""
@@ -189,7 +193,8 @@ class ExecutorContext:
     """The settings and dependencies that a node passes to every executor factory."""
 
     state_dir: str
-    """The executor keeps its files in `state_dir/<kind>`, which the factory creates."""
+    """The base directory for executor state. The executor keeps its files in `state_dir/<kind>`, which the factory creates.
+    """
     clock: Clock
     entropy: Entropy
     node_id: NodeId
@@ -199,13 +204,13 @@ class ExecutorContext:
     open_files: int = 0
     """The soft limit on open files for processes that the node starts for tasks. 0 means the daemon's own limit."""
     must_answer: bool = False
-    """True if the operator has just selected this executor by name. In that case, the factory fails if the runtime does
-    not respond, instead of waiting for it.
+    """True if the operator has just selected this executor by name. If so, the factory fails when the runtime does not
+    respond, instead of waiting for the runtime to come up.
     """
     cluster_id: ClusterId = ClusterId("")
     docker_socket: str = ""
-    """The path of the socket on which this node serves the Docker API to containers. The socket has a directory to
-    itself. Empty if there is none.
+    """The path of the socket on which this node serves the Docker API to containers, or an empty string if the node has
+    no such socket. The socket is the only file in its directory.
     """
 
 
@@ -241,8 +246,8 @@ class Controller(Protocol):
         ...
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
-        """Iterate over the task's output. When following, iteration stops when the output ends. The reader may stop at
-        any line.
+        """Iterate over the task's log lines. If `options.follow` is set, iteration continues until the task's output
+        ends. The caller may stop iterating at any time.
         """
         ...
 
@@ -268,8 +273,8 @@ class Executor(Protocol):
         ...
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """Return the IDs of this node's tasks that have any local state, whether running or not. The agent discards
-        those that it does not recognize.
+        """Return the IDs of all tasks that have local state on this node, whether or not they are running. The agent
+        discards any task that it does not recognize.
         """
         ...
 
@@ -280,8 +285,8 @@ class Executor(Protocol):
     async def run(self) -> None:
         """Run the executor's background work (event stream, log rotation) until canceled.
 
-        The agent calls this once for the lifetime of the executor object, and again if it crashes because of a bug. All
-        other methods may assume that it is running.
+        The agent calls this method once per executor object, and calls it again only if it crashes because of a bug.
+        All other methods may assume that this method is running.
         """
         ...
 

@@ -1,7 +1,8 @@
-"""Defines the optional capabilities that an executor may add to the contract in `base.py`: networks, images, and stray
-tasks of other nodes.
+"""Defines the optional capabilities that an executor may implement in addition to the contract in `base.py`. They cover
+networks, images, and stray tasks that belong to other nodes.
 
-The node detects each capability with `isinstance`. An executor that does not implement one loses only that feature.
+The node detects each capability with `isinstance`. If an executor does not implement a capability, only that feature is
+unavailable.
 """
 
 from __future__ import annotations
@@ -37,9 +38,11 @@ class DnsClient:
     networks: frozenset[int]
     """The numbers of the cluster networks that the container is attached to."""
     servers: tuple[str, ...] = ()
-    """The container's own name servers. Empty if it uses those of the host."""
+    """The name servers configured for the container. Empty if the container uses the host's name servers."""
     domains: tuple[str, ...] = ()
-    """The container's own search domains. Empty if it uses those of the host; `.` means no search domains."""
+    """The DNS search domains configured for the container. Empty if the container uses the host's search domains. A
+    value of `.` means that it has no search domains.
+    """
     stack: str = ""
     """The name of the stack that the container belongs to."""
 
@@ -103,7 +106,7 @@ class SupportsDiagnostics(Protocol):
 
 @runtime_checkable
 class PullsImages(Protocol):
-    """The capability of an executor that pulls images from registries. Its counters only increase."""
+    """The capability of an executor that pulls images from registries. The executor's pull counters never decrease."""
 
     @property
     def images_pulled(self) -> int:
@@ -118,7 +121,7 @@ class PullsImages(Protocol):
 
 @frozen
 class SharedImage:
-    """An image that was received from another node, or that other nodes can fetch from this one."""
+    """A container image that this node received from another node, or that other nodes can fetch from this node."""
 
     id: str
     """The ID of the image in this node's engine."""
@@ -154,8 +157,8 @@ class ClusterImages(Protocol):
     async def bring(self, image: str) -> SharedImage | None:
         """Fetch an image from another node into this node's engine. `image` must include the digest.
 
-        Return None if no node has the image. Raises `TemporaryError` with a message that says what the transfer is
-        waiting for.
+        Return None if no node has the image. If the transfer has not finished, raise `TemporaryError` with a message
+        that says what the transfer is waiting for.
         """
         ...
 
@@ -176,8 +179,8 @@ class SharesImages(Protocol):
 
 @runtime_checkable
 class ReportsStandaloneContainers(Protocol):
-    """The capability of an executor that discovers standalone containers (those that are not tasks) on cluster networks
-    and lists them in its node description.
+    """The capability of an executor that discovers standalone containers on cluster networks and lists them in its node
+    description. A standalone container is a container that does not belong to a task.
     """
 
     def tell_guests(self, changed: Callable[[], None]) -> None:
@@ -205,8 +208,8 @@ class Networking(Protocol):
         ...
 
     async def connected(self) -> frozenset[int]:
-        """Return the numbers of the networks that this node is connected to. The agent disconnects from any that none
-        of its tasks use.
+        """Return the numbers of the networks that this node is connected to. The agent disconnects the node from any
+        network that no local task uses.
         """
         ...
 

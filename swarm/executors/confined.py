@@ -1,5 +1,5 @@
-"""Defines the workload type for confined tasks. It carries a callback with which the executor asks the managers to
-authorize a local image.
+"""Defines the workload type for confined tasks. The workload includes a callback that the executor uses to ask the
+managers to authorize a local image.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ if the task is not allowed to run the image, and `TemporaryError` if no manager 
 
 @frozen
 class ConfinedWorkload(Workload):
-    """The workload that the agent passes to an executor when the spec has a confinement."""
+    """The workload that the agent passes to an executor when the task is confined, that is, when its spec restricts its
+    host privileges.
+    """
 
     authorize_image: AuthorizeImage = field(kw_only=True, eq=False, repr=False)

@@ -24,7 +24,7 @@ class ExecSpec:
     has_terminal: bool = False
     """Whether to allocate a terminal, in which case stderr is merged into stdout."""
     has_input: bool = False
-    """Whether the process receives the user's input. If not, it gets no input."""
+    """Whether the user's input is forwarded to the process's stdin."""
     user: str = ""
     dir: str = ""
     env: tuple[str, ...] = ()
@@ -62,11 +62,13 @@ ExecOutputCallback: TypeAlias = Callable[[bytes, bool], Awaitable[object]]
 
 
 DescriptorOffer: TypeAlias = Callable[[int], bool]
-"""A callback that is offered a file descriptor and returns True to take it over."""
+"""A callback that receives a file descriptor and returns True if it takes over the descriptor."""
 
 
 class ExecProcess(Protocol):
-    """A running exec process or file copy. One trio task sends its input while another is in `run`."""
+    """A running exec process or file copy. One trio task sends the input while another trio task runs `run` to forward
+    the output.
+    """
 
     async def run(self, output: ExecOutputCallback) -> int:
         """Forward the output until the process exits, and return its exit code as a shell reports it."""
@@ -118,7 +120,7 @@ class StreamOnlyMixin:
 
 @runtime_checkable
 class SupportsExec(Protocol):
-    """The capability of a controller that can run exec processes in its running task. All methods may raise
+    """The interface of a controller that can run exec processes inside its running task. All methods may raise
     `ExecutorError`.
     """
 

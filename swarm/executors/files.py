@@ -16,7 +16,7 @@ from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
 UNCHANGED_ID = -1
-"""A user or group ID that leaves the daemon's own ownership unchanged."""
+"""A special user or group ID which means that the file stays owned by the daemon's user or group."""
 WORLD_READABLE_BIT = 0o004
 DIRECTORY_MODE = 0o750
 """The mode of a directory that the task's group may enter. Members can list the files, and read those whose own modes
@@ -27,12 +27,14 @@ allow it.
 def apply_file_permissions(
     workload: Workload, *, user_id: int, group_id: int, mode: int, first: tuple[int, int] = (0, 0)
 ) -> None:
-    """Give each of the task's files the owner and mode in its spec, using the arguments as defaults. This function is
-    idempotent.
+    """Set the owner and mode of each of the task's secrets and configs. The arguments are the defaults for files whose
+    spec sets no owner or mode. This function is idempotent.
 
-    `first` holds the host IDs that user 0 and group 0 map to. A daemon that is not root cannot change owners; it then
-    keeps ownership of world-readable files that request no owner. Raises `TemporaryError` if a file is missing, since
-    the agent fetches it again, and `ExecutorError` if the owner cannot be set.
+    `first` holds the host IDs that user 0 and group 0 map to. A daemon that is not root cannot change owners. This is
+    tolerated for a world-readable file whose spec requests no owner.
+
+    Raises `TemporaryError` if a file is missing, since the agent will fetch it again, and `ExecutorError` if the owner
+    cannot be set.
     """
     for use in workload.spec.task.files:
         path = workload.path_of(use)

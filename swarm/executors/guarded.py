@@ -67,7 +67,7 @@ class GuardedExecutor:
         self.leases: Leases | None = None
         """The node's leases, which at-most-one tasks require."""
         self._logged_bugs: set[str] = set()
-        """The bugs whose traceback has already been logged, since some recur every second."""
+        """The bugs whose traceback has already been logged. Each is logged only once, because some recur every second."""
 
     def controller(self, workload: Workload) -> Controller:
         """Return the wrapped executor's controller. For an at-most-one task, return a controller that acquires a lease
@@ -83,7 +83,9 @@ class GuardedExecutor:
         return LeasedController(controller, workload, self.leases)
 
     async def kill(self, workload: Workload) -> None:
-        """Kill the task through a fresh controller, regardless of what its supervisor is waiting for."""
+        """Kill the task through a newly created controller, so that the kill works even if the task's supervisor is
+        blocked.
+        """
 
         async def terminate() -> None:
             await self._executor.controller(workload).terminate()
@@ -167,7 +169,9 @@ class GuardedNetworking:
         return frozenset(await self._call_guarded(self._networking.connected()))
 
     async def asker(self, number: int, address: str) -> DnsClient | None:
-        """Return the container that sent a DNS query, or None if the executor fails or lacks `IdentifiesDnsClients`."""
+        """Return the container that sent a DNS query. Return None if the executor fails or does not implement
+        `IdentifiesDnsClients`.
+        """
         if not isinstance(self._networking, IdentifiesDnsClients):
             return None
         try:

@@ -16,7 +16,7 @@ class LeaseGuardMixin:
     def __init__(self) -> None:
         self._guards: dict[TaskId, DeadlineGuard] = {}
         self._process_markers: dict[TaskId, TaskProcessMarkers] = {}
-        """The process identifiers that each task's guard was started with."""
+        """The markers that identify each task's processes, as passed to the task's guard process when it was started."""
 
     def since_boot(self) -> float:
         return guards.seconds_since_boot()
@@ -44,7 +44,7 @@ class LeaseGuardMixin:
             known.stop()
 
     async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
-        """Return the identifiers by which the task's processes can be found. Raises `ExecutorError` if they are not
+        """Return the markers that identify the task's processes. Raises `ExecutorError` if the processes are not
         visible on this host.
         """
         raise ExecutorError("this executor does not support locating the processes of its tasks")

@@ -18,12 +18,12 @@ from swarm.moved import add_released_names
 LEASE_EXPIRED_DETAIL = (
     "the task's lease expired because the managers did not respond to its node in time (--at-most-one)"
 )
-"""The exit detail of a task that was killed because its lease expired."""
+"""The message in the exit status of a task that was killed because its lease expired."""
 
 
 @runtime_checkable
 class Leasing(Protocol):
-    """The capability of an executor that kills a task when its lease expires, without help from the daemon."""
+    """The interface of an executor that can kill a task when the task's lease expires, even if the daemon is not running."""
 
     def since_boot(self) -> float:
         """Return the time in seconds on a monotonic clock that keeps running while the host is suspended."""

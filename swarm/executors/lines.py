@@ -1,8 +1,8 @@
-"""Joins and splits output lines. Lines with the same timestamp are sent as one item, and long lines are sent in pieces.
-Pure.
+"""Joins and splits log lines. Pure.
 
-Code that only forwards output works with items. This module is needed only by code that counts, displays, or filters
-individual lines.
+Output is sent as `LogLine` objects, called items. An item may hold several lines that have the same timestamp, or one
+fragment of a long line. Code that only forwards output can pass items on unchanged. This module is needed only by code
+that counts, displays, or filters individual lines.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from swarm.model.ids import Instant
 from swarm.moved import add_released_names
 
 JOINED_LINES_BYTES_MAX = 64 << 10
-"""The size at which a joined item stops accepting more lines."""
+"""The size in bytes at which no more lines are joined into one `LogLine`."""
 
 
 def split_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
-    """Split joined items so that each item is a single line or a piece of one."""
+    """Split multi-line `LogLine` objects, so that each result holds a single line or a fragment of a long line."""
     for item in items:
         if b"\n" not in item.data:
             yield item
@@ -38,12 +38,14 @@ def count_line_ends(item: LogLine) -> int:
 
 
 def take_last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
-    """Return the last `count` lines of a complete output. A line that is split into pieces, or that lacks a newline,
-    counts as one line.
+    """Return the last `count` lines of a complete log. A long line that is split into fragments counts as one line, and
+    so does a line without a trailing newline.
     """
     kept: list[LogLine] = []
     keeps: dict[Stream, bool] = {}
-    """Whether the most recently visited item of each stream was kept. The pieces that precede it belong to the same line."""
+    """For each stream, whether the most recently visited `LogLine` was kept. The fragments before it belong to the same
+    line.
+    """
     for item in reversed(list(items)):
         if item.ending is LineEnd.PIECE and item.stream in keeps:
             if keeps[item.stream]:

@@ -16,8 +16,8 @@ from swarm.model.ids import Instant
 from swarm.moved import add_released_names
 
 SOURCE_IDLE_TIMEOUT_S = 1.0
-"""Seconds of silence after which a followed source is assumed to have no preexisting output left, since not every node
-or executor reports that explicitly.
+"""Seconds of silence after which a followed log source is assumed to have sent all of its existing output. The timeout
+is needed because some nodes and executors do not report when they have caught up.
 """
 
 
@@ -29,8 +29,8 @@ class LogMerger:
         self.settled = trio.Event()
         """The event that is set once all preexisting output has been released."""
         self._pending_sources: dict[LogMergeSource, float] = {}
-        """The sources that may still have older output, each mapped to the time at which it went silent, or to infinity
-        while it is sending.
+        """The log sources that may still have existing output to send. Each maps to the time at which it went silent,
+        or to infinity while it is sending.
         """
         self._waiting: list[tuple[Instant, int, LogMergeSource, trio.Event]] = []
         self._sequence_numbers = count()
@@ -40,7 +40,9 @@ class LogMerger:
         self._release_oldest_item()
 
     async def expire_idle_sources(self) -> None:
-        """Mark sources as live once they have been silent for too long. Run this when the sources are being followed."""
+        """Treat each log source that has been silent for too long as having caught up with live output. Run this method
+        when following logs.
+        """
         while not self.settled.is_set():
             with trio.move_on_after(self._idle_timeout_s / 2):
                 await self.settled.wait()
@@ -63,7 +65,7 @@ class LogMerger:
         await event.wait()
 
     def mark_sent(self, source: LogMergeSource) -> None:
-        """Record that the source has sent the item that it was waiting to send."""
+        """Record that the log source has sent its pending log entry."""
         if source in self._pending_sources:
             self._pending_sources[source] = trio.current_time()
 
@@ -97,7 +99,9 @@ class LogMergeSource:
         await self._merger.wait_for_turn(self, at)
 
     def mark_sent(self) -> None:
-        """Record that the item has been sent, so that time spent waiting for a slow reader does not count as silence."""
+        """Record that the pending log entry has been sent, so that time spent waiting for a slow reader does not count
+        toward the idle timeout.
+        """
         self._merger.mark_sent(self)
 
     told = mark_sent  # the released name

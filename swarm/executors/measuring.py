@@ -27,7 +27,9 @@ class TaskResourceUsage:
 
 @runtime_checkable
 class Measuring(Protocol):
-    """The capability of an executor that can measure its tasks. Services on other executors cannot be autoscaled."""
+    """The interface of an executor that can measure the resource usage of its tasks. Services on other executors cannot
+    be autoscaled.
+    """
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of each of these tasks that is running. This is called every few seconds while

@@ -47,8 +47,8 @@ def list_installed_executors() -> dict[str, EntryPoint]:
 
 
 def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUTOR_NAME,)) -> ExecutorRegistry:
-    """Create the executors that a node is configured with. `auto` selects all that work on this host; an executor that
-    is named explicitly must work.
+    """Create the executors that a node is configured with. The name `auto` selects every executor that works on this
+    host. An executor that is named explicitly must be usable.
 
     Raises `ExecutorUnavailable` if a named executor is not installed or cannot be used, or if no executor is usable.
     """

@@ -54,11 +54,11 @@ _MISSPELLING_SIMILARITY_MIN = 0.75
 """The minimum `difflib` ratio at which a name is treated as a misspelling of one of `_ROOT_FIELD_NAMES`."""
 _LETTER_REMOVAL_TABLES = {root: str.maketrans("", "", root) for root in _ROOT_FIELD_NAMES}
 _FIRST_FIELD_PATTERN = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{0,11})")
-"""Matches the first field name of a placeholder. A longer name is truncated to a length that is not in
-`_SIMILAR_NAME_LENGTHS`.
+"""Matches the first field name in a placeholder, capturing at most 12 characters. A longer name is cut to 12
+characters, which is outside `_SIMILAR_NAME_LENGTHS`, so it is ignored.
 """
 _SIMILAR_NAME_LENGTHS = range(3, 12)
-"""The lengths of the names that can resemble one of `_ROOT_FIELD_NAMES`."""
+"""The range of lengths that a field name can have and still be a plausible misspelling of one of `_ROOT_FIELD_NAMES`."""
 _FIELDS_PER_BUDGET_STEP = 4
 _BUDGET_STEPS_PER_COMPARISON = 10
 """The number of budget steps that one `difflib` comparison costs."""
@@ -162,7 +162,9 @@ def _expand_content(data: bytes, values: Mapping[str, TemplateValue], tables: Lo
 
 @frozen(eq=False)
 class _TemplateFiles(Mapping[str, str]):
-    """A task's files by name. Only the files that a template reads are decoded, since a task may have 250 MB of them."""
+    """A mapping of a task's secrets or configs by name. A file is decoded only when a template reads it, since a task
+    may have 250 MB of files.
+    """
 
     _contents: Mapping[str, bytes] = field(repr=False)
 
@@ -255,7 +257,9 @@ class _SpecTemplateExpander:
     budget: ExpansionBudget
 
     def expand_field(self, where: str, text: str) -> str:
-        """Expand one string. An error is re-raised with the same class and prefixed with the field name `where`."""
+        """Expand the placeholders in one spec field. On failure, re-raise the same type of error with the field name
+        `where` prefixed to its message.
+        """
         try:
             return expand_template(text, self.values, budget=self.budget)
         except TemplateError as error:
@@ -277,8 +281,8 @@ class _SpecTemplateExpander:
         return tuple(expanded)
 
     def expand_env(self, env: Sequence[str]) -> tuple[str, ...]:
-        """Expand the values of environment entries. Entries without `=`, and values whose braces are meant for another
-        program, are left unchanged.
+        """Expand the placeholders in the values of `NAME=value` environment entries. An entry is left unchanged if it
+        has no `=`, or if its `{{...}}` syntax is meant for the task's program rather than for the cluster.
         """
         entries = list(env)
         for index, entry in enumerate(env):

@@ -26,7 +26,7 @@ class EngineError(Exception):
     def __init__(self, text: str, status: int | None = None) -> None:
         super().__init__(text)
         self.status = status
-        """The HTTP status, if the error came as a response."""
+        """The HTTP status code, if the engine reported the error in an HTTP response."""
 
 
 class EngineUnavailable(EngineError):
@@ -41,7 +41,9 @@ class DockerClient:
     """Opens a new connection. An `OSError` becomes `EngineUnavailable`; other exceptions pass through."""
 
     async def open(self, method: str, target: str, headers: Headers = (), body: bytes = b"") -> Response:
-        """Return a successful response whose body is still to be read. A non-empty request `body` must be JSON."""
+        """Send a request and return the successful response without reading its body. A non-empty request `body` must
+        be JSON.
+        """
         with _translate_connection_errors():
             headers = (*_JSON_HEADERS, *headers) if body else headers
             response = await fetch(await self.connect(), method, target, headers, body)

@@ -35,15 +35,17 @@ RECEIVE_BUFFER_BYTES = 64 * 1024
 SEND_CHUNK_BYTES = 256 * 1024
 """The chunk size for sending non-streaming responses. A client has `HttpLimits.take_s` to read each chunk."""
 UNREAD_BYTES_MAX = 1024 * 1024
-"""The maximum size of a request body that is discarded if the handler did not read it. A longer one closes the connection."""
+"""The maximum number of unread request body bytes that the server discards after the handler returns. If more remain,
+the connection is closed.
+"""
 CHUNK_COST_BYTES_MIN = 1024
-"""The minimum size that each body chunk is counted as, since reading a chunk costs as much as copying this many bytes.
-A million one-byte chunks would otherwise keep the daemon busy for 12 s.
+"""The minimum number of bytes that each request body chunk counts for, since the overhead of reading a chunk equals
+that of copying this many bytes. Without this minimum, a million one-byte chunks would keep the daemon busy for 12 s.
 """
 QUERY_FIELDS_MAX = 1_000
 LINGER_S = 2.0
-"""Seconds that a client gets to read the response while it is still sending its request. Closing the connection
-immediately could make it lose the response.
+"""Seconds to keep a connection open after the response if the client is still sending its request. Closing the
+connection immediately could cause the client to lose the response.
 """
 INTERNAL_ERROR_REJECTION = HttpRejection(500, "internal error; the daemon's log has the details")
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
@@ -54,13 +56,15 @@ BODYLESS_STATUSES = (204, 304)
 
 @frozen
 class HttpLimits:
-    """A server's limits for its clients. A client that exceeds one gets an error status, or has its idle connection closed."""
+    """The limits that a server imposes on its clients. A client that exceeds a limit gets an error status, or has its
+    idle connection closed.
+    """
 
     connections: int = 1_000
     """The maximum number of concurrent connections. Additional ones get 503."""
     head_bytes: int = 256 * 1024
-    """The maximum size of the request line and headers; a larger request gets 431. A build sends the credentials of all
-    registries in one header.
+    """The maximum size in bytes of the request line and headers; a larger request gets 431. The limit is high because a
+    Docker build request sends the credentials of all registries in one header.
     """
     head_s: float = 10.0
     """Seconds allowed from the first byte of the request head to its last; a slower request gets 408."""
@@ -86,7 +90,7 @@ class PendingResponses:
         self._connections.add(connection)
 
     def discard(self, connection: HttpServerConnection) -> None:
-        """Record that the response was sent, or that there will be none."""
+        """Remove the connection from the pending set, because its response has been sent or no response will be sent."""
         self._connections.discard(connection)
         if not self._connections:
             self._drained.set()
@@ -127,7 +131,7 @@ class HttpServerConnection:
                 self._pending.discard(self)
 
     async def _serve_next_request(self) -> bool:
-        """Serve one request. Return False if it was the last one, or if there was none."""
+        """Serve one request. Return False if no request arrived or if this was the connection's last request."""
         self._method = ""
         request = await self._read_request_head()
         if request is None:
@@ -147,7 +151,9 @@ class HttpServerConnection:
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
 
     async def _call_handler(self, request: HttpRequest) -> HandlerResult:
-        """Return the handler's result, or 500 if it raises. A bug in a handler stops neither the server nor the connection."""
+        """Call the handler and return its result. If the handler raises, return a 500 response, so that a bug in a
+        handler does not stop the server or close the connection.
+        """
         try:
             return await self._handler(request)
         except DISCONNECT_ERRORS:
@@ -254,7 +260,7 @@ class HttpServerConnection:
             await self._drain_before_close()
 
     async def _send_events(self, *events: h11.Event) -> None:
-        """Write the events of a non-streaming response. Raises `TooSlowError` if the client does not read a chunk
+        """Write the h11 events of a non-streaming response. Raises `TooSlowError` if the client does not read a chunk
         within `HttpLimits.take_s`.
         """
         data = memoryview(b"".join(self._http.send(event) or b"" for event in events))
@@ -278,7 +284,9 @@ class HttpServerConnection:
         return data
 
     async def _drain_before_close(self) -> None:
-        """Let the client read the last response while it is still sending, by discarding its data for a while."""
+        """Read and discard incoming data for a short time before closing, so that a client that is still sending can
+        read the last response.
+        """
         await self._stream.send_eof()
         with trio.move_on_after(LINGER_S):
             while await self._stream.receive_some(RECEIVE_BUFFER_BYTES):

@@ -41,7 +41,7 @@ class Routes:
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._routes: dict[int, list[tuple[tuple[str, ...], Route]]] = {}
-        """The routes by number of path segments, with literal segments sorted first."""
+        """The routes, grouped by their number of path segments. Within a group, literal segments sort before parameters."""
         for route in routes:
             parts = tuple(route.pattern.split("/"))
             self._routes.setdefault(len(parts), []).append((parts, route))

@@ -13,8 +13,8 @@ from swarm.http.values import Handler, HandlerResult, HttpRejection, HttpRequest
 log = logging.getLogger(__name__)
 
 EXCESS_CONNECTIONS_MAX = 100
-"""The maximum number of concurrent connections over the limit that get a 503 response. Any more are closed without a
-response.
+"""The maximum number of excess connections that are answered with 503 at one time once the connection limit is reached.
+Further connections are closed without a response.
 """
 
 

@@ -12,7 +12,9 @@ import trio
 log = logging.getLogger(__name__)
 
 HALF_CLOSED_IDLE_S = 1.0
-"""Seconds without data after which a stream to a half-closed client ends. Such a client may still be reading."""
+"""Seconds without data after which a streaming response ends if the client has half-closed the connection. It does not
+end immediately because such a client may still be reading.
+"""
 
 
 async def send_stream(
@@ -34,7 +36,9 @@ async def send_stream(
 
 
 class _StreamSender:
-    """Sends all chunks within one cancel scope, since the generator may keep its own scopes open between chunks."""
+    """Sends the chunks of a streaming response. All chunks are sent within one cancel scope, because the body generator
+    may keep its own cancel scopes open between chunks.
+    """
 
     def __init__(self) -> None:
         self._scope = trio.CancelScope()

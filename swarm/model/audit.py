@@ -24,7 +24,7 @@ RECORD_OBJECTS_MAX: Final = 100
 REJECTED_OBJECTS_MAX: Final = 5
 """The maximum number of objects in the record of a rejected request, whose names may be arbitrary text."""
 _RECORD_OVERHEAD_BYTES: Final = 48
-"""An upper bound for the encoded numbers, enums and framing of a record."""
+"""An upper bound, in bytes, for the encoded size of an audit record's numbers, enums and framing."""
 _CREDENTIAL_SCAN_LENGTH_MAX: Final = 4 * DETAIL_LENGTH_MAX
 """The maximum length of text that is searched for credentials, which bounds the cost of masking."""
 _CREDENTIAL_KEY_PATTERN: Final = r"(?i:pass(?:word|wd)?2?|secret|token)="
@@ -53,7 +53,7 @@ class AuditResult(StrEnum):
     DENIED = "denied"
     FAILED = "failed"
     DROPPED = "dropped"
-    """The record only counts requests that exceeded the rate limit."""
+    """The record is a summary that counts the requests whose own records were dropped by the rate limit."""
 
 
 class Retention(StrEnum):
@@ -61,13 +61,13 @@ class Retention(StrEnum):
 
     CHANGES = "changes"
     ACCESS = "access"
-    """Exec, file copies, reads of credentials, and requests to an engine."""
+    """The partition for exec, file copies, reads of credentials, and requests to an engine."""
     REJECTIONS = "rejections"
-    """Requests that had no effect, and renewals of logins."""
+    """The partition for requests that had no effect, and for login renewals."""
     USER_CHANGES = "user-changes"
-    """Changes by users without the admin role. The leader moves their records here."""
+    """The partition for changes made by users without the admin role. The leader assigns their records to this partition."""
     USER_ACCESS = "user-access"
-    """Exec and file copies by users without the admin role."""
+    """The partition for exec and file copies by users without the admin role."""
 
 
 @frozen(weakref_slot=False)
@@ -135,15 +135,18 @@ class AuditedRequest:
 
     record: AuditRecord
     is_proposed: bool = False
-    """Whether a transaction with the record was proposed. It may commit even if the request fails."""
+    """Whether a transaction that contains the audit record has been proposed to Raft. The transaction may commit even
+    if the request fails.
+    """
     is_committed: bool = False
 
 
 def sanitize_record(record: AuditRecord) -> AuditRecord:
-    """Return the record with bounded, encodable texts in which nothing looks like a credential.
+    """Return the audit record with its strings truncated, made safe to encode, and with anything that looks like a
+    credential masked.
 
-    Records are built from fields that hold no credentials. The masking covers those that users type in the wrong place,
-    such as a token instead of its ID, or a password in a command line.
+    Records are built from fields that should hold no credentials. The masking catches credentials that users type in
+    the wrong place, such as a token instead of its ID, or a password in a command line.
     """
     most = REJECTED_OBJECTS_MAX if record.retention is Retention.REJECTIONS else RECORD_OBJECTS_MAX
     omitted = len(record.objects) - most
@@ -160,7 +163,7 @@ def sanitize_record(record: AuditRecord) -> AuditRecord:
 
 
 def mask_credentials(text: str) -> str:
-    """Replace tokens, the values of `password=` and similar keys, and logins in URLs. Very long text is cut."""
+    """Mask tokens, the values of `password=` and similar keys, and credentials in URLs. Very long text is truncated."""
     if len(text) <= _CREDENTIAL_SCAN_LENGTH_MAX:
         return _CREDENTIAL_PATTERN.sub(r"\1\2***", text)
     # The cut may fall inside a URL's login, which is only recognized by the `@` that ends it.

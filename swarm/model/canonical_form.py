@@ -59,7 +59,9 @@ ARCHITECTURE_ALIASES = {
 """A map from the kernel's architecture names, which engines report, to the names that images use."""
 _WHITESPACE_PATTERN = re.compile(r"\s+")
 _REAL_TIME_SIGNALS = {"RTMIN+": (34, 1), "RTMAX-": (64, -1)}
-"""The base number and direction of each real-time signal prefix, as the C library numbers them on Linux."""
+"""The base signal number and counting direction (+1 or -1) for the real-time signal prefixes `RTMIN+` and `RTMAX-`. The
+numbers are those of the C library on Linux.
+"""
 
 
 CACHE_ENTRIES_MAX = 256
@@ -101,7 +103,9 @@ def keep_stored_notation(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSp
 
 
 def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
-    """Return True if the two specs are equivalent for a running task, so that it need not be replaced."""
+    """Return True if the two specs differ in nothing that affects a running task, so that existing tasks need not be
+    replaced.
+    """
     if spec.at_most_one is not other.at_most_one:
         return False
     if spec.task == other.task and spec.ports == other.ports:
@@ -190,7 +194,8 @@ def _canonicalize_placement(placement: Placement) -> Placement:
 
 
 def normalize_spread_label(text: str) -> str:
-    """Return a label descriptor with its prefix in lowercase, or an empty string if the text is not a label descriptor.
+    """Normalize a spread preference such as `node.labels.zone` by lowercasing its prefix. Return an empty string if the
+    text does not refer to a label.
 
     Any other spread preference has no effect, because tasks are spread over nodes anyway.
     """
@@ -312,7 +317,7 @@ def parse_ulimit(text: str) -> tuple[str, int, int]:
 
 
 def parse_ulimits(texts: Iterable[str]) -> list[tuple[str, int, int]]:
-    """Parse all ulimits of a container, skipping malformed ones that an earlier version may have stored."""
+    """Parse all ulimits of a container. Malformed entries are skipped, because an earlier release may have stored some."""
     found = []
     for text in texts:
         with suppress(ValueError):

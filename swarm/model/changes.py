@@ -143,7 +143,9 @@ class RefusalCode(StrEnum):
 
 @frozen
 class TransactionRefusal:
-    """A description of the first change in a transaction that could not be applied. None of the changes were applied."""
+    """The reason why a transaction was refused, which describes the first change that failed. None of the transaction's
+    changes were applied.
+    """
 
     code: RefusalCode
     kind: Kind

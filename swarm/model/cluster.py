@@ -26,7 +26,7 @@ class RootRotation:
     certificate: bytes
     """The new root certificate, in PEM format."""
     root_key: bytes = field(repr=False)
-    """The new root's private key, in PEM format. It signs all certificates from the start of the rotation."""
+    """The new root's private key, in PEM format. Once the rotation has started, this key signs all new certificates."""
     cross_certificate: bytes
     """The new root certificate, cross-signed by the old root. It is sent along with the nodes' certificates."""
     tokens: JoinTokens
@@ -43,9 +43,9 @@ class ManagerLock:
     """The unlock key with which managers encrypt their data on disk. Operators keep a copy elsewhere."""
 
     generation: int = 0
-    """The number of times that the key has changed. It is 0 in a cluster that was never locked."""
+    """The number of times that the unlock key has changed, or 0 if the cluster has never been locked."""
     key: bytes = field(default=b"", repr=False)
-    """The key, or empty if the managers are not locked. It is sent only to operators who request it."""
+    """The unlock key, or empty if the managers are not locked. It is sent only to operators who request it."""
 
 
 @union_tag(1)
@@ -81,8 +81,8 @@ class Cluster:
     certificates_since: dict[str, float] = field(factory=dict)
     """A map from a node's ID to the start time of its oldest certificate that is still accepted, as a Unix timestamp.
 
-    The keys of earlier certificates were on a manager's disk before it was locked, or before its unlock key was
-    rotated.
+    Earlier certificates are rejected because their private keys were on a manager's disk before the manager was locked
+    or before its unlock key was rotated.
     """
     people: tuple[User, ...] = ()
     """The users who may access the cluster from their own machines."""

@@ -27,7 +27,7 @@ class ClusterFile:
     created_at: Instant = NEVER
     version: Version = Version(0)
     first_at: Instant = NEVER
-    """The creation time of the first version with this name. That version may have been removed since."""
+    """The time at which the first version of this secret or config was created. That version may have been removed since."""
     template: str = ""
     """The template driver: `golang` if placeholders in the content are expanded for each task, otherwise empty."""
     driver: str = ""

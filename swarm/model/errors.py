@@ -1,7 +1,7 @@
-"""The error for a refused request, and its codes.
+"""Defines `SwarmError`, the exception for a rejected request, and its error codes.
 
-They are in the lowest layer so that the pure decisions in `plan` can raise them. `runtime/errors.py` exports them too,
-together with the errors of actors.
+These types are in the lowest layer so that the pure functions in `plan` can use them. `runtime/errors.py` re-exports
+them along with the actor errors.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class ErrorCode(StrEnum):
     OVERRUN = "overrun"
     """The subscriber fell too far behind and must resubscribe."""
     ACTOR_DIED = "actor-died"
-    """The actor has exited. Peers see this code only after a bug; an actor that was stopped by its node is reported to
-    them as UNAVAILABLE.
+    """The actor has exited. Remote peers see this code only after a bug. If the node stopped the actor deliberately,
+    they see UNAVAILABLE instead.
     """
     WOULD_DEADLOCK = "would-deadlock"
     MAILBOX_FULL = "mailbox-full"

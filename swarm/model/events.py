@@ -1,4 +1,6 @@
-"""Defines the events that a committed batch produces, in order. They are the input of every planner and watcher."""
+"""Defines the events that the store emits, in order, for each committed batch of changes. Every planner and watcher
+consumes these events.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,9 @@ It is a well-formed value without credentials, because clients of earlier releas
 """
 
 UNCHANGED_REGISTRY_AUTH = urlsafe_b64encode(b'{"hidden": true, "same": true}').decode()
-"""The placeholder for `registry_auth` in the reply to a planned update that contained the stored credentials."""
+"""The placeholder for `registry_auth` in the reply to a planned update. It indicates that the request's credentials are
+the same as the stored credentials.
+"""
 
 
 def get_registry_auth(spec: ServiceSpec) -> str:

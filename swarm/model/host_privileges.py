@@ -33,7 +33,9 @@ _REPORTED_DEVICE_PREFIXES = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm
 
 
 def parse_refused_privileges(text: str) -> tuple[str, ...]:
-    """Parse a list such as `privileged,host-namespaces` into sorted kinds; `none` gives no kinds. Raises `ValueError`."""
+    """Parse a list of privileges such as `privileged,host-namespaces` into a sorted tuple. The text `none` gives an
+    empty tuple. Raises `ValueError` if the list is invalid.
+    """
     found = {part.strip() for part in text.split(",")} - {"", "none"}
     unknown = sorted(found - REFUSABLE_PRIVILEGES.keys())
     if unknown:
@@ -44,7 +46,9 @@ def parse_refused_privileges(text: str) -> tuple[str, ...]:
 
 
 def find_refusable_privileges(spec: ServiceSpec) -> frozenset[str]:
-    """Return the refusable host privileges that the service's tasks need. Plain processes have only their user's rights."""
+    """Return the host privileges that the service's tasks need and that a node can refuse. Plain processes need none,
+    because they run with only their user's permissions.
+    """
     if type(spec.task.runtime) is not ContainerSpec:
         return frozenset()
     return frozenset(
@@ -53,7 +57,7 @@ def find_refusable_privileges(spec: ServiceSpec) -> frozenset[str]:
 
 
 def count_reserved_gpus(spec: ServiceSpec) -> int:
-    """Return the number of GPUs that each task reserves. A request for all GPUs or for named ones reserves none."""
+    """Return the number of GPUs that each task reserves. Return 0 if the spec requests all GPUs or specific GPUs by name."""
     container = spec.task.runtime
     text = container.isolation.gpus if type(container) is ContainerSpec else ""
     return int(text) if text.isdecimal() else 0
@@ -65,7 +69,9 @@ def is_reported_device(path: str) -> bool:
 
 
 def list_required_devices(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return the devices that the service's tasks need, limited to those that nodes report."""
+    """Return the devices that the service's tasks need. Only the types of device that nodes list in their description
+    are included.
+    """
     container = spec.task.runtime
     if type(container) is not ContainerSpec or not container.devices:
         return ()

@@ -16,8 +16,8 @@ TaskId = NewType("TaskId", str)
 RaftId = NewType("RaftId", int)
 """The ID of a Raft member: a random, nonzero 63-bit number that is never reused and is unrelated to the node's ID."""
 NodeNumber = NewType("NodeNumber", int)
-"""A node's number, which determines its addresses on every network. A node gets the lowest free number from 1; 0 means
-none.
+"""A node's number, which determines its addresses on every network. Each node gets the lowest free number, starting at
+1. The value 0 means that no number has been assigned.
 """
 Slot = NewType("Slot", int)
 RevisionNumber = NewType("RevisionNumber", int)
@@ -33,7 +33,7 @@ NEVER = Instant(0.0)
 ID_LENGTH = 25
 ID_RANDOM_BYTES = 17
 SHORT_ID_LENGTH = 12
-"""The number of characters of an ID that listings show."""
+"""The length of an abbreviated ID, as shown in command output."""
 _BASE36_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 NO_NODE = NodeId("")

@@ -17,7 +17,9 @@ SHORT_DIGEST_LENGTH = 19
 """The length of an abbreviated digest: `sha256:` and twelve hex digits."""
 
 PINNED_IMAGE_HOST = "swarm.invalid"
-"""The registry host in the names that nodes give to images received from other nodes. It cannot exist (RFC 2606)."""
+"""The placeholder registry host in the local names of images that were received from other nodes. The `.invalid` domain
+is reserved and never resolves (RFC 2606).
+"""
 PINNED_TAG_DIGITS = 12
 """The number of digest digits in the tag of a pinned image name."""
 

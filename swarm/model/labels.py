@@ -12,7 +12,9 @@ from swarm.model.text.durations import parse_duration_s
 STACK_LABEL = "com.docker.stack.namespace"
 """The label that names the stack to which a service, network, secret or config belongs."""
 SHARED_DATA_LABEL = "swarm.shared-data"
-"""The container label that lets others write to a service's volumes and directories too. Any value but `false` enables it."""
+"""The container label that allows other containers to write to a service's volumes and directories. Any value except
+`false` enables it.
+"""
 STOP_DELAY_LABEL = "swarm.stop-delay"
 """The service label that sets the delay between removing a task from routing and sending its stop signal."""
 STOP_DELAY_MAX_S = 600.0

@@ -106,8 +106,8 @@ class TaskStatus:
     """
     addresses: tuple[TaskAddress, ...] = ()
     published_at: str = ""
-    """The address at which the task's own node reaches its ingress ports. Empty if the task listens on the node's
-    addresses.
+    """The address at which the task's node can reach the task's ingress ports. Empty if the task listens directly on
+    the node's addresses.
     """
     hostname: str = ""
     """The container's hostname, or empty if it is the default, a prefix of the container ID."""
@@ -147,13 +147,14 @@ class Task:
     generic: tuple[GenericResource, ...] = ()
     """The generic resources that the task has claimed."""
     reason: TaskReason | None = None
-    """The latest decision about the task: why it was placed on its node, or why it is waiting."""
+    """The explanation of the latest scheduling decision: why the task was placed on its node, or why it is waiting."""
     version: Version = Version(0)
     origin: TaskOrigin = TaskOrigin.CREATED
     restarts: int = 0
-    """The number of restarts in the slot under this revision. Moves and update steps do not count.
+    """The number of restarts in the slot under this revision. Replacements for a move to another node or for a rolling
+    update do not count.
 
-    Without a limit on restart attempts, only the restarts since a task last stayed up are counted.
+    If the restart policy has no attempt limit, the count resets once a task has stayed up.
     """
     start_after: Instant = NEVER
     """The end of the restart delay, until which the task stays READY.
@@ -166,7 +167,9 @@ class Task:
     The node keeps the task READY until this is empty, whatever its desired state. Once cleared, it is never set again.
     """
     last_program: ExecRecord | None = None
-    """The most recent command that an operator executed in the task. It is stored in order to emit an event."""
+    """The most recent command that an operator executed in the task. It is stored so that the change to the task
+    produces an exec event.
+    """
 
     @property
     def is_live(self) -> bool:
@@ -189,8 +192,8 @@ class Task:
 
     @property
     def wait_text(self) -> str:
-        """A text such as `waiting for db: 0 of 1 healthy` if only dependencies keep the task from starting. Otherwise
-        empty.
+        """A message such as `waiting for db: 0 of 1 healthy` if the task is blocked only by its start dependencies.
+        Otherwise an empty string.
         """
         is_ready = self.status.state is TaskState.READY and TaskState.READY < self.desired <= TaskState.COMPLETE
         return f"waiting for {self.waits_for}" if self.waits_for and is_ready else ""
@@ -240,7 +243,9 @@ class Service:
 
     @property
     def active_iterations(self) -> tuple[int, ...]:
-        """The job iterations whose tasks may start. Without a schedule, this is always the last one, however it ended."""
+        """The job iterations whose tasks may start. For a job without a cron schedule, this is always the latest
+        iteration, even if that iteration has already ended.
+        """
         if self.spec.schedule is None:
             return (self.job_iteration,)
         return tuple([run.number - 1 for run in self.runs if run.state is RunState.RUNNING])
@@ -318,11 +323,15 @@ class Node:
     manager: ManagerStatus | None = None
     certificate_serial: str = ""
     certificate_expires_at: Instant = NEVER
-    """The expiry of the node's last certificate. If the node is removed, it is rejected until then."""
+    """The expiration time of the node's latest certificate. If the node is removed from the cluster, its connections
+    are rejected until that time.
+    """
     created_at: Instant = NEVER
     version: Version = Version(0)
     number: NodeNumber = NodeNumber(0)
-    """The node's number, which the planner `numbers` assigns once the cluster has a network."""
+    """The node's number, which determines its network addresses. The `numbers` planner assigns it once the cluster has
+    a network.
+    """
     tunnel_generation: int = 0
     """The minimum generation of the node's tunnel key. The node rotates its key until it reaches this generation."""
     changed_at: Instant = NEVER
@@ -330,7 +339,9 @@ class Node:
     changed_by: str = ""
     """The name of the node on which the last change was requested."""
     fenced_at: Instant = NEVER
-    """The time at which an operator last fenced the node, confirming that it is off. See `plan/nodes/fencing.py`."""
+    """The time at which an operator last fenced the node, that is, confirmed that it is powered off. See
+    `plan/nodes/fencing.py`.
+    """
     volume_report: VolumeReportState = VolumeReportState.NONE
 
 
@@ -350,7 +361,9 @@ class Network:
 
     name: str
     number: int
-    """The network's unique number, from 1. It names the network's devices on the nodes and tags its packets between them."""
+    """The network's unique number, starting at 1. It is used in the names of the network's devices, and identifies the
+    network's packets between nodes.
+    """
     subnet: str = field(validator=_check_subnet)
     """An IPv4 subnet such as `10.64.0.0/16`, which `model/addresses/subnets.py` divides among the nodes.
 

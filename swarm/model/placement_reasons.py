@@ -31,8 +31,8 @@ class ReasonCode(StrEnum):
 
 @frozen
 class FilterRejection:
-    """A summary of the nodes that one scheduler filter rejected: the filter, their count, a message and up to five node
-    IDs.
+    """A summary of the nodes that one scheduler filter rejected. It holds the filter, the number of nodes, a message,
+    and up to five node IDs.
     """
 
     filter: str
@@ -43,7 +43,9 @@ class FilterRejection:
 
 @frozen
 class TaskReason:
-    """The explanation of one decision about a task, with the filter rejections that led to it, most frequent first."""
+    """The explanation of one scheduling decision about a task. It includes the filter rejections that led to the
+    decision, most frequent first.
+    """
 
     code: ReasonCode
     text: str
@@ -51,4 +53,6 @@ class TaskReason:
     previous_task: str = ""
     """The task that this one replaces, if any."""
     made: str = ""
-    """The reason why a replacement task was created. It is kept here while `text` explains why the task has no node yet."""
+    """The reason why this replacement task was created. It is stored separately while `text` is being used to explain
+    why the task has no node yet.
+    """

@@ -28,7 +28,7 @@ def listens_on_node(spec: ServiceSpec) -> bool:
 
 
 def list_host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
-    """Return the ports that each task occupies on its node, omitting those without a fixed number."""
+    """Return the host ports that each task occupies on its node. Ports without a fixed port number are omitted."""
     if not spec.ports:
         return ()
     is_local = listens_on_node(spec)

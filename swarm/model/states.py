@@ -6,7 +6,9 @@ from enum import IntEnum, StrEnum
 
 
 class TaskState(IntEnum):
-    """The state of a task. The observed and desired state only ever move to a higher number. The gaps are deliberate."""
+    """The state of a task. A task's observed and desired states only ever move to higher values. The gaps between the
+    values are deliberate.
+    """
 
     NEW = 0
     PENDING = 64
@@ -97,7 +99,7 @@ class TaskOrigin(IntEnum):
     """The reason why the orchestrator created a task. It determines whether the task counts as a restart or an update step."""
 
     CREATED = 0
-    """A slot, node or job completion had no task yet."""
+    """The task is the first for its slot, node or job completion."""
     RESTART = 1
     """The previous task finished."""
     UPDATE = 2
@@ -130,7 +132,7 @@ class VolumeMovePhase(StrEnum):
     COPYING = "copying"
     """The data is being copied while tasks still use it."""
     COPIED = "copied"
-    """The move is waiting for the other volumes that the same tasks use."""
+    """The data has been copied, and the move is waiting for the other volumes that the same tasks mount."""
     STOPPING = "stopping"
     """The tasks have been told to stop, and no new task may start."""
     LAST = "last"
@@ -141,10 +143,10 @@ class VolumeReportState(StrEnum):
     """The status of a node's report on its volume directories."""
 
     NONE = "none"
-    """The node has never reported, because it has no engine or runs an earlier release."""
+    """The node has never reported its volumes, because it has no Docker Engine or runs an earlier release."""
     RECEIVED = "received"
     AWAITED = "awaited"
-    """The node's last report predates the restore of the store from a backup."""
+    """The node has not reported its volumes since the store was restored from a backup."""
 
 
 class MountType(StrEnum):
@@ -220,8 +222,8 @@ class EndpointMode(StrEnum):
     DNSRR = "dnsrr"
     """The name resolves to the addresses of all running tasks, in varying order (DNS round robin)."""
     AUTO = "auto"
-    """`VIP` if all managers support it and the networks have free addresses, otherwise `DNSRR`. The leader stores the
-    result.
+    """Use `VIP` if all managers support it and the networks have free addresses, and `DNSRR` otherwise. The leader
+    stores the mode that it chooses.
     """
 
 

@@ -17,4 +17,6 @@ class TaskUsage:
     memory_bytes: int = 0
     """The memory in use, excluding the page cache that the kernel can reclaim."""
     answers: tuple[float | None, ...] = ()
-    """One value for each of the service's autoscaling metrics. None if the task did not respond, and for CPU and memory."""
+    """The task's value for each of the service's autoscaling metrics. An entry is None if the task did not respond, and
+    is always None for the CPU and memory metrics.
+    """

@@ -66,7 +66,7 @@ class User:
     the like.
     """
     since: Instant = Instant(0.0)
-    """The time before which certificates issued to this user are no longer accepted."""
+    """The cutoff time for this user's certificates. Certificates that were issued earlier are no longer accepted."""
     token: str = field(default="", repr=False)
     """The SHA-256 digest of the one-time login token. Empty once the token has been used."""
     token_until: Instant = Instant(0.0)
@@ -106,5 +106,7 @@ def is_in_stack(name: str, stack: str) -> bool:
 
 
 def find_owning_stack(user: User, name: str) -> str:
-    """Return the longest of the user's stacks that contains the name, in lower case. Empty if there is none."""
+    """Return the lowercase name of the user's stack that an object with this name belongs to, or an empty string if
+    there is none. If several stacks match, the longest name wins.
+    """
     return max((stack.casefold() for stack in user.stacks if is_in_stack(name, stack)), key=len, default="")

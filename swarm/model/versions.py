@@ -35,7 +35,8 @@ NETWORK_OPTIONS_VERSION = 3
 PROCESS_HEALTH_VERSION = 3
 """The version that added health checks for plain processes."""
 ENDPOINT_MODE_VERSION = 4
-"""The version that added virtual IPs for services. Managers store them; an older node returns the tasks' addresses instead.
+"""The version that added virtual IPs for services. Managers store the virtual IPs. An older node resolves a service's
+name to its tasks' addresses instead.
 """
 INGRESS_PORTS_VERSION = 4
 """The version that added the routing mesh, which publishes ports on every node."""
@@ -94,14 +95,18 @@ REBALANCING_VERSION = 6
 STUCK_TASKS_STOP_VERSION = 6
 """The version that added the option for a drain to stop tasks that fit on no other node."""
 VOLUME_GENERATIONS_VERSION = 7
-"""The version that added markers in volume directories, their generations in the store, and an age limit for failovers."""
+"""The version that added marker files that identify a volume's data, volume generations in the store, and a limit on
+the age of a replica for failover.
+"""
 ACCESS_CONTROL_VERSION = 8
 """The version that added confinement of deployers' revisions, quotas and the audit log.
 
 An older node runs confined tasks without checking them.
 """
 VERSION = ACCESS_CONTROL_VERSION
-"""The protocol version of this release, which each node reports. All unreleased features share the newest number."""
+"""The protocol version of this release, which each node reports. All features that have not been released yet share the
+highest version number.
+"""
 
 _DEFAULT_ISOLATION = Isolation()
 
@@ -146,7 +151,7 @@ def _uses_newer_bind_option(mount: Mount) -> bool:
 
 
 def compute_spec_version(spec: ServiceSpec) -> int:
-    """Return the lowest protocol version of a node that supports the service's task spec and ports."""
+    """Return the lowest protocol version that a node needs in order to support the service's task spec and ports."""
     found = compute_task_version(spec.task)
     if spec.at_most_one:
         return max(found, AT_MOST_ONE_VERSION)
@@ -156,7 +161,7 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 
 
 def _compute_manager_version(spec: ServiceSpec) -> int:
-    """Return the lowest protocol version of a manager that can store the whole spec."""
+    """Return the lowest protocol version that a manager needs in order to store the whole spec."""
     found = compute_spec_version(spec)
     if spec.after or spec.schedule:
         return max(found, START_ORDER_VERSION, SCHEDULES_VERSION)
@@ -219,7 +224,7 @@ def _compute_volume_version(volume: Volume) -> int:
 
 
 def compute_transaction_version(transaction: Transaction) -> int:
-    """Return the lowest protocol version of a manager that can apply the transaction."""
+    """Return the lowest protocol version that a manager needs in order to apply the transaction."""
     found = FIRST_PROTOCOL_VERSION
     for change in transaction:
         if isinstance(change, AppendAudit):

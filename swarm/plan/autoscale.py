@@ -36,7 +36,9 @@ SCALE_UP_WINDOW_S = 8.0
 """Seconds for which a high load must persist before the service scales up. This covers three measurements."""
 SCALE_UP_COOLDOWN_S = 15.0
 SCALE_UP_STEP_TASKS = 4
-"""The number of tasks that a single scale-up may always add. Beyond that, a scale-up at most doubles the replica count."""
+"""The number of tasks that one scale-up step may add regardless of the current replica count. A larger step may at most
+double the count.
+"""
 SCALE_DOWN_WINDOW_S = 300.0
 NEW_LOAD_LEVEL_SAMPLES_MIN = 10
 """The minimum number of earlier decisions needed to conclude that the load has reached a new level."""
@@ -44,7 +46,9 @@ SIGNIFICANCE_SAMPLES_MIN = 5
 SIGNIFICANCE_STANDARD_ERRORS = 3.0
 """The number of standard errors by which the mean load must exceed the target to trigger a scale-up."""
 LOAD_RATIO_MAX = 1e12
-"""Upper bound of measured / target. Tasks may report any float, and the variance of the load must not overflow."""
+"""The upper bound for the ratio of measured load to target. Tasks may report any float, so the ratio is capped to keep
+the variance calculation from overflowing.
+"""
 _ROUNDING_EPSILON = 1e-9
 
 

@@ -50,8 +50,8 @@ class EventSubject(StrEnum):
 
 
 class EventAction(StrEnum):
-    """The action that an event reports. Most objects use CREATE, UPDATE and REMOVE; tasks use the members from START
-    onward.
+    """The action that an event reports. Most objects use CREATE, UPDATE and REMOVE. Tasks use START and the members
+    that follow it.
     """
 
     CREATE = "create"
@@ -151,10 +151,11 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
 
 
 def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> Iterator[ClusterEvent]:
-    """Yield the events of an operator's transaction with the author taken from its audit record, plus any missing events.
+    """Yield the events of an operator's transaction, setting their author from the audit record. Also yield any events
+    that can be derived only from the audit record.
 
-    Secrets, configs and networks do not store who changed them. For users and volumes, the audit record is the only
-    source of these events.
+    The author is needed because secrets, configs and networks do not store who changed them. For operators' changes to
+    users and volumes, the audit record is the only source of events.
     """
     for event in events:
         is_unsigned = not event.by and event.subject not in (EventSubject.TASK, EventSubject.JOB)

@@ -98,7 +98,7 @@ def describe_quorum_loss(view: StoreView, lost_node: Node) -> str:
 
 @define(eq=False)
 class _TrackedService:
-    """The running measurements for a service that had tasks on the frozen node."""
+    """The measurements collected so far for a service that had tasks on the frozen node."""
 
     name: str
     moved: int

@@ -88,7 +88,9 @@ class Journal:
 
     @property
     def newest(self) -> EventPosition:
-        """The position of the last event, or of the snapshot if there was none since."""
+        """The position of the newest event. If no event has been recorded since the store was loaded, the position of
+        the snapshot.
+        """
         return max([kept[-1][0] for kept in (self._tasks, self._others) if kept], default=(self.begins_after, 0))
 
     def has_all_after(self, position: EventPosition) -> bool:
@@ -103,8 +105,8 @@ class Journal:
     def list_since(self, view: StoreView, since: Instant) -> list[ClusterEvent]:
         """Return the events since the time `since`, in order.
 
-        Events that are too old for the journal are reconstructed from the objects in the store, so they include no
-        removals.
+        Events that are too old to be in the journal are reconstructed from the objects in the store. Removals cannot be
+        reconstructed that way, so old removal events are missing.
         """
         return self._add_reconstructed_events(
             view, since, [event for event in self.list_after(START_POSITION) if event.at >= since]
@@ -130,9 +132,9 @@ class Journal:
 
 
 def set_volume_timestamps(transactions: tuple[Transaction, ...], now: Instant) -> tuple[Transaction, ...]:
-    """Return the proposed transactions with `changed_at` set on their volumes.
+    """Return the transactions with `changed_at` set to `now` on the volumes that they update.
 
-    Events need this timestamp because log entries do not have one.
+    Volume events take their time from this field, because Raft log entries have no timestamp.
     """
 
     def set_timestamp(change: Change) -> Change:

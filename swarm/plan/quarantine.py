@@ -15,7 +15,7 @@ from typing import TypeAlias
 from swarm.model.objects import ClusterFile, Revision, StoreObject, Task, make_name_key
 
 ObjectIds: TypeAlias = Collection[str]
-"""A collection of service, node or file IDs."""
+"""A collection of IDs of services, nodes, secrets or configs."""
 
 
 class PlanningError(Exception):
@@ -48,7 +48,8 @@ class working_on:  # lower case, like other context managers
 def get_quarantine_id(object: StoreObject) -> str:
     """Return the ID under which an object is quarantined.
 
-    Tasks and revisions use the ID of their service. All versions of a secret or config share the key of its name.
+    Tasks and revisions use the ID of their service. All versions of a secret or config use the same ID, which is the
+    store key of the name.
     """
     if isinstance(object, ClusterFile):
         return make_name_key(object.kind, object.name)

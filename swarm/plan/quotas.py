@@ -20,10 +20,11 @@ from swarm.plan.formatting import format_cores, format_size
 from swarm.plan.services.revise import build_rollback_spec, is_job
 
 SLOW_STOP_THRESHOLD_S = 60.0
-"""The stop grace period in seconds above which a task counts against the quota until it has actually stopped.
+"""The longest stop grace period, in seconds, for which a task stops counting against the quota as soon as it is asked
+to stop.
 
-Other tasks release their share as soon as they are asked to stop, so that a single deployment can move capacity from
-one service to another.
+Releasing quota early lets a single deployment move capacity from one service to another. A task with a longer grace
+period counts until it has actually stopped.
 """
 
 
@@ -97,8 +98,10 @@ def _count_tasks(view: StoreView, spec: ServiceSpec) -> int:
 
 
 def find_missing_limits(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> list[str]:
-    """Return the resources that have a quota but no limit in `spec`, if the change would increase the number of
-    unlimited tasks.
+    """Return the resources for which `spec` must set a limit but does not.
+
+    A limit is required if the user has a quota for the resource and the change would increase the number of tasks that
+    have no limit for it.
     """
 
     def count_unlimited(service_spec: ServiceSpec | None, resource: str) -> int:

@@ -50,7 +50,7 @@ SLOTS_PER_PLAN_MAX = 2_000
 """The maximum number of slots examined per call when whole services are planned, which takes about 5 ms."""
 _REVISIONS_SLOT = "revisions"
 _FILE_KEY_PREFIX = "%"
-"""The prefix of a key that covers all versions of a secret or config, as in `%secret/db-password`."""
+"""The prefix of a planner key that covers all versions of a secret or config, as in `%secret/db-password`."""
 _SLOTS_ABOVE_PREFIX = ">"
 """The prefix of a slot key that covers all slots above a number. It marks where to resume work on a large service."""
 
@@ -60,7 +60,9 @@ class ReaperMemory:
     """The reaper's memory, which holds only the quarantined objects."""
 
     aside: frozenset[str] = frozenset()
-    """The quarantined services, nodes and files (by `make_name_key`), whose records are not deleted."""
+    """The quarantined services, nodes, secrets and configs, whose records are not deleted. Secrets and configs are
+    identified by `make_name_key`.
+    """
 
 
 @define
@@ -91,8 +93,9 @@ class Reaper:
     slice_keys = 512
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[ReaperMemory, Iterable[str]]:
-        """Return the initial memory and keys: every service, including removed ones that still have tasks, and every
-        secret and config.
+        """Return the initial memory and the keys to plan.
+
+        The keys cover every service, secret and config. Removed services are included if they still have tasks.
         """
         keys: dict[str, None] = {service.id: None for service in view.services()}
         keys.update((service_id, None) for service_id in view.list_services_with_tasks())
@@ -122,8 +125,10 @@ class Reaper:
     def plan(
         self, view: StoreView, keys: Collection[str], memory: ReaperMemory, now: Instant, ids: IdGenerator
     ) -> Plan[ReaperMemory]:
-        """Compute the deletions for these keys: one transaction per service, with tasks before revisions, and one per
-        file version.
+        """Compute the deletions for these keys.
+
+        There is one transaction per service, which deletes tasks before revisions, and one transaction per version of a
+        secret or config.
         """
         draft = _ReapDraft(view)
         revisions: dict[ServiceId, None] = {}
@@ -171,7 +176,7 @@ def _reap_key(draft: _ReapDraft, text: str, key: PlanKey) -> bool:
 
 
 def _may_be_reaped(old_task: Task | None, new_task: Task) -> bool:
-    """Return True if this change may have made a record in the task's slot deletable."""
+    """Return True if this change to a task may allow the reaper to delete a task record in the same slot."""
     if old_task is None:
         return bool(new_task.origin)
     if new_task.is_live:
@@ -187,7 +192,7 @@ def _get_history_limits(cluster: Cluster) -> object:
 
 # --- the slots of a service ----------------------------------------------------------------------------------------
 def _reap_service(draft: _ReapDraft, service_id: ServiceId, after_slot: int) -> None:
-    """Reap the service's slots with numbers greater than `after_slot`, as far as this call's work budget allows."""
+    """Delete the unneeded task records in the service's slots above `after_slot`, until this call's work budget runs out."""
     service = draft.view.service(service_id)
     by_slot = service is not None and isinstance(service.spec.mode, ReplicatedJob)
     slots = draft.view.slots_of_service(service_id)
@@ -243,7 +248,9 @@ def _reap_slot(draft: _ReapDraft, service_id: ServiceId, tasks: Collection[Task]
 
 
 def _is_safe_to_delete(view: StoreView, task: Task) -> bool:
-    """Return True if a task marked for removal cannot be running, or can only be running on a node that will stop it."""
+    """Return True if the record of a task marked for removal can be deleted. The task either cannot be running, or is
+    on a node that will stop it anyway.
+    """
     state = task.status.state
     if state < TaskState.ASSIGNED or state.is_terminal:
         return True
@@ -262,10 +269,10 @@ def _is_history_task(task: Task) -> bool:
 
 
 def _compute_history_limit(view: StoreView, service_id: ServiceId) -> int | None:
-    """Return the maximum number of tasks that a slot may keep, including the running one, or None if there is no limit.
+    """Return the maximum number of tasks that a slot may keep, including the running task, or None if there is no limit.
 
-    A restart policy that counts restarts within a time window needs those tasks on record, however low the history
-    limit is.
+    If the restart policy counts restarts within a time window, enough tasks are kept to count them, even if the
+    configured history limit is lower.
     """
     cluster, service = view.cluster, view.service(service_id)
     if cluster is None or service is None or cluster.settings.task_history_limit < 0:

@@ -38,13 +38,15 @@ from swarm.plan.volumes.local_state import list_local_state, list_untracked_stat
 REBALANCE_MOVES_MAX = 1_000
 """The maximum number of task moves in one rebalancing plan."""
 NODE_STABLE_MIN_S = 600.0
-"""Seconds for which every ready node must have been ready before tasks are rebalanced automatically."""
+"""The minimum time, in seconds, for which all ready nodes must have stayed ready before automatic rebalancing runs."""
 AUTO_MOVE_FRACTION_PER_HOUR = 0.1
-"""The fraction of a service's tasks that may be moved automatically per hour. One task may always move."""
+"""The fraction of a service's tasks that may be moved automatically per hour. At least one task per hour may always be
+moved.
+"""
 HOUR_S = 3600.0
 
 NodeLoad: TypeAlias = tuple[int, ...]
-"""A node's load from one service's point of view, in order of priority.
+"""A node's load as it affects the placement of one service, with the most significant element first.
 
 The elements are the service's task count at each level of its placement preferences, its task count on the node, and
 the node's total task count.
@@ -119,7 +121,9 @@ def find_rebalance_moves(
 
 
 def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> Iterator[TaskMove | None]:
-    """Yield every move, and None after each service so that the caller can pause. A full pass takes seconds in a large
+    """Yield every rebalancing move for these services.
+
+    After each service, yield None so that the caller can let the event loop run. A full pass takes seconds in a large
     cluster.
     """
     nodes = {

@@ -47,7 +47,9 @@ class TaskDecision:
 
 @frozen
 class DecisionComparison:
-    """A recorded decision (`then`) compared with the decision of the current planners (`today`)."""
+    """A comparison of a decision recorded in the Raft log (`then`) with the decision that this version's planners make
+    (`today`).
+    """
 
     index: int
     at: Instant
@@ -66,7 +68,9 @@ class RaftLogReplay:
     ids: IdGenerator
     _now: Instant = Instant(0.0)
     _today: defaultdict[DecisionKey, dict[str, tuple[Instant, TaskDecision]]] = field(factory=lambda: defaultdict(dict))
-    """The current planners' proposals by key and value, each with the time at which it was first made."""
+    """The decisions proposed by this version's planners, indexed by decision key and value. Each is stored with the
+    time at which it was first proposed.
+    """
     _rehearsal: DryRun = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -98,10 +102,10 @@ class RaftLogReplay:
         self._run_planners(self._now)
 
     def _plan_until(self, recorded_decisions: Sequence[TaskDecision]) -> None:
-        """Run the planners ahead of a log entry that contains `recorded_decisions`.
+        """Run the planners up to the time of the next log entry, which contains `recorded_decisions`.
 
-        Not every entry has a timestamp. One without it resulted from a planner wakeup, so the clock is advanced to that
-        wakeup.
+        Not every log entry has a timestamp. An entry without a timestamp resulted from a planner wakeup, so the clock
+        is advanced to that wakeup.
         """
         self._run_planners(self._now)
         for _ in range(WAKEUPS_PER_ENTRY_MAX):

@@ -29,8 +29,9 @@ USAGE_RETENTION_S = 60.0
 
 @frozen
 class ReportedUsage:
-    """A task's most recently reported usage. `answers` holds the last sample of each autoscaling metric, which may be
-    older.
+    """A task's most recently reported resource usage.
+
+    `answers` holds the last sample of each autoscaling metric. Those samples may be older than the usage report.
     """
 
     usage: TaskUsage
@@ -50,7 +51,7 @@ class UsageTracker:
     version: int = 0
     """A counter that is incremented whenever the set of measured services changes."""
     _watched: dict[ServiceId, float] = field(factory=dict)
-    """The time at which each service's watch by a client expires."""
+    """The time until which each service is measured because a client requested its usage."""
 
     def clear(self) -> None:
         """Discard all state, because this manager is no longer the leader."""
@@ -59,7 +60,9 @@ class UsageTracker:
 
     # --- services to measure ---------------------------------------------------------------------------------------
     def watch(self, services: Iterable[ServiceId], now: float) -> bool:
-        """Start or extend a client's watch on these services. Return True if any of them was not already being measured."""
+        """Start or extend the measurement of these services on behalf of a client. Return True if any of the services
+        was not already being measured.
+        """
         is_new = False
         for service_id in services:
             is_new |= not ({service_id, ALL_SERVICES} & self._watched.keys() or service_id in self.scaled)
@@ -79,7 +82,7 @@ class UsageTracker:
             del self.tasks[task_id]
 
     def select_measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
-        """Return those of a node's `services` that the node must measure, each with its autoscaling metrics."""
+        """Return the services in `services` whose usage a node must measure, each paired with its autoscaling metrics."""
         if not self._watched and not self.scaled:
             return ()
         is_all = ALL_SERVICES in self._watched
@@ -120,8 +123,9 @@ class UsageTracker:
 def collect_metric_samples(
     view: StoreView, service: Service, tracker: UsageTracker, now: Instant
 ) -> Sequence[Sequence[MetricSample | None]]:
-    """Return, for each metric of an autoscaled service, the latest sample of each eligible task, or None where it is
-    missing.
+    """Return the latest samples of an autoscaled service's metrics.
+
+    For each metric, there is one sample per eligible task. A missing sample is None.
     """
     rules = service.spec.autoscale
     assert rules is not None, "the service must be autoscaled"
@@ -156,7 +160,8 @@ def _get_metric_sample(
 def get_utilization_baseline(view: StoreView, task: Task, spec: ServiceSpec, measure: MetricKind) -> float:
     """Return the amount of CPU or memory that corresponds to 100% utilization for a task.
 
-    This is the task's limit, or else its reservation, or else one core or the node's total memory.
+    This is the task's limit or, if it has no limit, its reservation. If it has neither, the baseline is one core for
+    CPU and the node's total memory for memory.
     """
     limits, reserved = spec.task.resources.limits, spec.task.resources.reservations
     if measure is MetricKind.CPU:

@@ -28,5 +28,7 @@ def require_invitation(user: User, now: Instant) -> User:
 
 
 def needs_invitation(user: User) -> bool:
-    """Return True if a restore or root CA replacement revoked the user's logins and they have not been invited again."""
+    """Return True if the user needs a new invitation, because a restore or root CA replacement revoked their logins and
+    they have not been invited since.
+    """
     return not user.token and user.token_until > 0

@@ -19,7 +19,9 @@ from swarm.ports.system.accounts import Account
 OUTPUT_BYTES_MAX = 4096
 """The number of bytes kept from the beginning of the output. The rest is read and discarded."""
 UNTHROTTLED_BYTES = 16 << 20
-"""The number of bytes read at full speed. A command such as `yes` would otherwise keep the daemon busy."""
+"""The number of output bytes that are read at full speed before reading is throttled. Without throttling, a command
+such as `yes` would keep the daemon busy.
+"""
 THROTTLE_DELAY_S = 0.02
 """The delay between reads of up to 64 KiB once `UNTHROTTLED_BYTES` is exceeded. Closing the pipe instead would make a
 correct check fail with SIGPIPE.

@@ -31,7 +31,9 @@ async def run_sync(
     abandon_on_cancel: bool = False,
     limiter: trio.CapacityLimiter | None = None,
 ) -> T:
-    """Call `function` exactly once in a thread, as soon as one is available, and return its result."""
+    """Call `function` exactly once in a thread and return its result. If no thread can be created, wait until that is
+    possible.
+    """
     is_begun = False
 
     def call() -> T:

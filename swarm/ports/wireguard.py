@@ -40,8 +40,8 @@ TUNNEL_NFT_TABLE = "swarm-tunnel"
 """The name of the `inet` nftables table that restricts the tunnels to overlay traffic."""
 USERSPACE_PROGRAM = "wireguard-go"
 KEEPALIVE_S = 25
-"""Seconds between keepalive packets, for firewalls that expire idle flows. The first is sent immediately, which also
-triggers a handshake for a new key.
+"""Seconds between keepalive packets, which keep firewalls from expiring idle flows. The first keepalive is sent
+immediately, and so also triggers a handshake for a new key.
 """
 USERSPACE_START_TIMEOUT_S = 5.0
 """Seconds to wait for `wireguard-go` to create its device."""
@@ -53,7 +53,9 @@ _LOWEST_PRIORITY_METRIC = 2**32 - 1
 _PEERS_PER_COMMAND = 100
 """The maximum number of peers per `wg` invocation, since they are passed as arguments."""
 _TUNNEL_FIREWALL_OPENING = FirewallOpening("INPUT", f"-i {TUNNEL_DEVICES[0][:-1]}+", is_first=True)
-"""The firewall opening for all traffic that arrives through the tunnels. `restrict_traffic` limits what that can be."""
+"""The firewall opening that admits all traffic arriving through the tunnels. `restrict_traffic` separately limits which
+traffic the tunnels carry.
+"""
 _ECHO_PAYLOAD = b"swarm"
 ECHO_TIMEOUT_S = 0.5
 """Seconds to wait for another node's echo reply. A slower node is probed again later."""
@@ -77,7 +79,9 @@ class TunnelDevices(Protocol):
         ...
 
     async def list_local_addresses(self) -> frozenset[str]:
-        """Return this host's addresses. Other nodes at one of these addresses share its devices and need no tunnel."""
+        """Return this host's IP addresses. Another node that has one of these addresses runs on the same host and
+        shares its devices, so it needs no tunnel.
+        """
         ...
 
     async def inspect(self) -> WireGuardDevices:
@@ -85,7 +89,9 @@ class TunnelDevices(Protocol):
         ...
 
     async def open(self, node_number: NodeNumber, key: TunnelKeyPair, hosts: Collection[str]) -> None:
-        """Create the device for a key, sized for packets to these hosts. An existing device with the same name is replaced."""
+        """Create the tunnel device for a key, with an MTU that suits the routes to these hosts. An existing device with
+        the same name is replaced.
+        """
         ...
 
     async def set_routes(self, routes: Collection[TunnelRoute]) -> None:
@@ -101,7 +107,9 @@ class TunnelDevices(Protocol):
         ...
 
     async def restrict_traffic(self, ports: Collection[int]) -> None:
-        """Allow only packets for these UDP ports through the tunnels, and none that this host forwards."""
+        """Restrict the tunnels to packets for these UDP ports. Packets that this host forwards are never allowed
+        through the tunnels.
+        """
         ...
 
     async def open_firewall(self) -> None:
@@ -126,11 +134,13 @@ class TunnelDevices(Protocol):
 
 
 class WireGuard:
-    """The WireGuard devices in this process's network namespace, or in the one that the command `inside` enters."""
+    """The WireGuard devices of one network namespace. By default, this is the current process's namespace; the command
+    prefix `inside`, if given, enters a different namespace.
+    """
 
     def __init__(self, inside: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
-        """Select a network namespace. `open_socket` must create datagram sockets in the same namespace that `inside`
-        enters.
+        """Select a network namespace. `inside` is the command prefix that enters the namespace, and `open_socket` must
+        create datagram sockets in that same namespace.
         """
         self._inside = tuple(inside)
         self._open_socket = open_socket
@@ -140,8 +150,8 @@ class WireGuard:
         self._kernel_support: bool | None = None
 
     async def describe_unavailability(self) -> str:
-        """Return the reason why this node cannot encrypt, or "" if it can. The first node on a host to call this claims
-        its tunnels.
+        """Return the reason why this node cannot encrypt its traffic, or "" if it can. The first node on a host that
+        calls this method becomes the owner of the host's tunnels.
         """
         if why := self._links.describe_unavailability("ip", "wg", "nft"):
             return why
@@ -207,7 +217,7 @@ class WireGuard:
             return parse_wg_dump(printed.decode())
 
     async def open(self, node_number: NodeNumber, key: TunnelKeyPair, hosts: Collection[str]) -> None:
-        """Create the device for a key. Its MTU is the largest that the devices on the routes to these hosts allow."""
+        """Create the WireGuard device for a key. The device gets the largest MTU that the routes to these hosts allow."""
         device = get_tunnel_device(key.generation)
         devices = await self._links.list_devices()
         if device in devices:
@@ -245,10 +255,10 @@ class WireGuard:
         )
 
     async def set_routes(self, routes: Collection[TunnelRoute]) -> None:
-        """Install these routes in one batch, together with their source addresses and the catch-all unreachable routes,
-        which other programs may also have removed.
+        """Install these routes in one batch. Also reinstall their source addresses and the catch-all unreachable
+        routes, in case other programs have removed them.
 
-        IPv6 failures are ignored: if the host has no IPv6, no other node reaches it that way either.
+        IPv6 failures are ignored, because no other node can reach this host over IPv6 if the host does not support it.
         """
         for is_6, parts in ((False, _TUNNEL_SUBNETS), (True, (TUNNEL_SUBNET_IPV6,))):
             some = [way for way in routes if (":" in way.to) is is_6]

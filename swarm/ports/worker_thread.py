@@ -89,8 +89,8 @@ class WorkerThread:
 
 
 def _run_worker_loop(queue: SimpleQueue[WorkItem | None]) -> None:
-    """Run queued items until told to stop. No reference to an item is kept while waiting, so everything that it refers
-    to can be freed.
+    """Run queued work items until told to stop. While waiting for the next item, the loop keeps no reference to the
+    previous item, so that the objects it refers to can be freed.
     """
     while (piece := queue.get()) is not None:
         work, done, token, then = piece

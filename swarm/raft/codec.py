@@ -52,7 +52,7 @@ _SCALAR_MESSAGE_TYPES_BY_CODE: dict[int, type[RaftMessage]] = {
     15: Removed,
 }
 """The message types that have only integer and boolean fields, by type code. The codes are part of the wire format, so
-never reuse one.
+a code must never be reused.
 """
 _APPEND_TYPE_CODE = 5
 _SNAPSHOT_CHUNK_TYPE_CODE = 10

@@ -14,12 +14,13 @@ Twice this timeout plus a vote is still under 3 s, which bounds failover when a 
 connections.
 """
 HEARTBEAT_INTERVAL_TICKS = 6
-"""The heartbeat interval in ticks, giving four heartbeats per election timeout. In a three-member cluster, each
-heartbeat per second costs the leader a thousandth of a core.
+"""The heartbeat interval in ticks, which gives four heartbeats per election timeout. In a three-member cluster, the
+leader uses 0.1% of a CPU core for each heartbeat that it sends per second.
 """
 CAMPAIGN_RETRY_TICKS = 3
-"""The minimum number of ticks before a failed campaign is retried. The maximum doubles with every attempt, up to one
-election timeout. An election takes two round trips and one disk write, well under 150 ms within a data center.
+"""The minimum number of ticks before a failed campaign is retried. The upper bound of the random delay doubles with
+every attempt, up to one election timeout. An election takes two round trips and one disk write, which is well under 150
+ms within a data center.
 """
 
 ENTRY_BYTES_MAX = 4 * 1024 * 1024
@@ -31,8 +32,8 @@ APPEND_ENTRIES_MAX = 1024
 INFLIGHT_APPENDS_MAX = 256
 """The maximum number of in-flight appends to one follower before the leader waits for an acknowledgment."""
 INFLIGHT_BYTES_MAX = 512 * 1024
-"""The maximum number of in-flight bytes to one follower, matching the capacity of a link's send queue. Below this
-limit, one more append is always allowed.
+"""The maximum number of in-flight bytes to one follower, which matches the capacity of a link's send queue. As long as
+fewer bytes are in flight, another append may be sent, whatever its size.
 """
 UNCOMMITTED_ENTRIES_MAX = 65_536
 """The maximum number of uncommitted proposals. Further ones raise `Overloaded`, so that a leader without a quorum does
@@ -46,7 +47,9 @@ APPLYING_ENTRIES_MAX = 65_536
 """The maximum number of committed entries that have been delivered but not yet reported as applied."""
 
 SNAPSHOT_CHUNK_BYTES = 64 * 1024
-"""The size of a snapshot chunk: large enough for good throughput, but small enough not to monopolize a shared lane."""
+"""The size of a snapshot chunk. It is large enough for good throughput, but small enough that one chunk does not
+monopolize a lane (a channel of a connection) that other traffic shares.
+"""
 SNAPSHOT_CHUNKS_MAX = 65_536
 """The maximum number of chunks in a snapshot (4 GiB). The receiver rejects a larger snapshot."""
 INFLIGHT_SNAPSHOT_CHUNKS_MAX = 8
@@ -56,7 +59,7 @@ COMPACTION_RETAINED_ENTRIES_MAX = 200_000
 per second). A follower that is further behind starts over from a newer snapshot.
 """
 COMPACTION_RETAINED_BYTES_MAX = 256 * 1024 * 1024
-"""The maximum size of the in-memory log up to which compaction waits for a follower that is catching up."""
+"""The maximum size, in bytes, to which the in-memory log may grow while compaction waits for a follower to catch up."""
 
 PENDING_READS_MAX = 4_096
 """The maximum number of reads, local and forwarded, that may wait for a heartbeat round. Further reads are rejected."""

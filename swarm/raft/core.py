@@ -106,8 +106,8 @@ class Raft(RaftView):
         self._soft_state = SoftState(hard_state.term, NO_MEMBER, RaftRole.FOLLOWER)
         self._removal_reported = False
         self._pending_ack: AppendReply | None = None
-        """The latest acknowledgment that is waiting for the disk. If the leader retransmits in the meantime, no
-        duplicate is queued.
+        """The latest acknowledgment that cannot be sent until a disk write completes. If the leader retransmits the
+        entries in the meantime, no duplicate acknowledgment is queued.
         """
         if raft_id in log.membership_at(log.commit).removed:
             membership.mark_self_removed(self._state)
@@ -199,7 +199,9 @@ class Raft(RaftView):
             election.hint_leader_lost(self._state, leader)
 
     def report_unreachable(self, member: RaftId) -> None:
-        """Report that messages to `member` were probably lost. The leader probes its log again before sending more."""
+        """Report that messages to `member` were probably lost. The leader then probes that member's log again before it
+        sends more entries.
+        """
         progress = self._state.progress.get(member)
         if progress is not None and progress.state.value == "replicate":
             progress.become_probe()
@@ -360,7 +362,9 @@ class Raft(RaftView):
         return state.log.slice(state.delivered + 1, high, config.apply_bytes_max, high)
 
     def mark_persisted(self, ready: Ready) -> None:
-        """Report that the writes of `ready` are durable. Readys that wait for the disk must be reported oldest first."""
+        """Report that the writes of `ready` are durable. Each `Ready` that waits for the disk must be reported in
+        order, oldest first.
+        """
         if not ready.waits_for_disk:
             return
         if not self._unpersisted or self._unpersisted[0] is not ready:
@@ -410,10 +414,11 @@ class Raft(RaftView):
         return SnapshotMeta(index, term, log.membership_at(index))
 
     def record_snapshot(self, meta: SnapshotMeta, *, kept_entries: int) -> Index:
-        """Record that a snapshot is durable and compact the log. The last `kept_entries` entries that it covers are
-        retained, as are those that followers will soon need.
+        """Record that a snapshot is durable, and compact the log.
 
-        Return the last index that was discarded from memory. The stored log may be compacted up to the same index.
+        Of the entries that the snapshot covers, the last `kept_entries` are retained, along with any entries that
+        followers will soon need. Return the last index that was discarded from memory. The stored log may be compacted
+        up to the same index.
         """
         state = self._state
         if meta.index > state.log.snapshot.index:

@@ -92,8 +92,8 @@ class Log:
         return self.term_at(index) == term
 
     def find_committed_conflict(self, prev_index: Index, prev_term: Term, entries: Sequence[Entry]) -> Index:
-        """Return the index of the first committed entry whose term differs from that of the leader's entry at the same
-        index, or 0 if none is found.
+        """Compare the leader's entries with the committed entries in this log. Return the first index at which their
+        terms differ, or 0 if no conflict is found.
         """
         places = [(prev_index, prev_term), *[(entry.index, entry.term) for entry in entries]]
         for index, term in places:
@@ -128,8 +128,8 @@ class Log:
         return sum([len(entry.data) for entry in self._entries[index - self.base_index :]])
 
     def find_conflict_by_term(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Return the index and term of the last entry at or before `index` whose term is at most `term`. This is the
-        last point at which the two logs could match.
+        """Return the index and term of the last entry that is at or before `index` and has a term of at most `term`.
+        This is the last point at which the leader's and the follower's logs could match.
 
         This lets either side skip a whole term of conflicting entries in one round trip (paper 5.3).
         """

@@ -36,8 +36,8 @@ class EntryKind(IntEnum):
 
 
 class Entry(NamedTuple):
-    """A Raft log entry. This is a tuple because a leader creates tens of thousands per second and the codec packs it
-    directly.
+    """A Raft log entry. The class is a named tuple for speed: a leader creates tens of thousands of entries per second,
+    and the codec can pack a tuple directly.
     """
 
     index: Index  # type: ignore[assignment]  # shadows tuple.index, which nobody calls on an entry
@@ -108,7 +108,9 @@ class SnapshotMeta:
 
 @frozen
 class RaftSnapshot:
-    """A complete snapshot: its metadata, and the application data in the chunks in which it was saved."""
+    """A complete snapshot: its metadata and the application data. The data is kept in the same chunks in which it was
+    saved.
+    """
 
     meta: SnapshotMeta
     chunks: tuple[bytes, ...] = field(repr=False)
@@ -153,7 +155,9 @@ class RaftMessage:
     to: RaftId
     sender: RaftId
     term: Term
-    """The sender's term. In `PreVote` and a granted `PreVoteReply`, the term in which the candidate would campaign."""
+    """The sender's term. In a `PreVote`, and in a `PreVoteReply` that grants the vote, this is instead the term in
+    which the candidate would campaign.
+    """
 
 
 @frozen
@@ -234,8 +238,8 @@ class HeartbeatReply(RaftMessage):
 
     round: int
     last_index: Index = -1
-    """The sender's last log index, or -1 if not reported. A value below what it has acknowledged means that its disk
-    has lost writes.
+    """The sender's last log index, or -1 if it is not reported. If the value is lower than an index that the sender has
+    already acknowledged, the sender's disk has lost writes.
     """
     differs_at: Index = 0
     """The index of the first entry that is committed on the sender but missing from the leader's log, or 0 if there is
@@ -245,7 +249,9 @@ class HeartbeatReply(RaftMessage):
 
 @frozen
 class Commit(RaftMessage):
-    """A message that sends the new commit index to a member on which reads are waiting. It has no reply."""
+    """A message that tells a member the leader's new commit index, because reads on that member are waiting for it. The
+    message has no reply.
+    """
 
     commit: Index
     """The leader's commit index, capped at the receiver's match index."""
@@ -253,7 +259,9 @@ class Commit(RaftMessage):
 
 @frozen
 class SnapshotChunk(RaftMessage):
-    """One chunk of a snapshot, for a member that needs compacted entries (paper 7, thesis 5)."""
+    """One chunk of a snapshot. The leader sends a snapshot when a member needs entries that have already been compacted
+    (paper 7, thesis 5).
+    """
 
     meta: SnapshotMeta
     number: int
@@ -272,7 +280,9 @@ class SnapshotReply(RaftMessage):
     next_number: int
     """The number of the first missing chunk."""
     gap: bool = False
-    """True if a later chunk arrived before `next_number`, so the leader should resend from there."""
+    """True if a later chunk arrived while chunk `next_number` was still missing. The leader should then resend the
+    chunks from `next_number` onward.
+    """
     installed: bool = False
     """True if all chunks have been received and are durable."""
 

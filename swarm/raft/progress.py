@@ -28,7 +28,7 @@ class SnapshotTransfer:
     """The progress of sending a snapshot to a follower."""
 
     meta: SnapshotMeta
-    """The snapshot being sent. A newer one does not restart the transfer."""
+    """The metadata of the snapshot being sent. The transfer does not restart if a newer snapshot is taken."""
     total: int | None = None
     """The number of chunks, or None until the first chunk has been supplied."""
     next: int = 0
@@ -36,7 +36,9 @@ class SnapshotTransfer:
     acked: int = 0
     """The number of leading chunks that have been acknowledged. Invariant: `acked <= next`."""
     rewound_at: int | None = None
-    """The position of the gap from which chunks have already been retransmitted."""
+    """The number of the missing chunk from which the leader has already restarted sending, or None. This keeps repeated
+    reports of the same gap from causing more retransmissions.
+    """
     idle_ticks: int = 0
     """The number of ticks since `acked` last advanced."""
 
@@ -64,13 +66,19 @@ class FollowerProgress:
     commit_sent: Index = 0
     """The commit index that was last sent to the member."""
     wanted_commit: Index = 0
-    """The index that a read on the member is waiting for. The leader notifies the member within one tick of committing it."""
+    """The log index that a read on the member is waiting for. Once the leader commits this index, it notifies the
+    member within one tick.
+    """
     acked_round: int = 0
     """The latest ReadIndex round that the member has acknowledged."""
     heartbeat_sent_at: int = 0
-    """The tick at which the leader last sent the member a heartbeat, or an append while no other was in flight."""
+    """The tick at which the leader last sent the member a heartbeat. An append also counts as a heartbeat if no other
+    append was in flight.
+    """
     progressed_at: int = 0
-    """The tick at which the leader sent the oldest in-flight append, or at which `match` last advanced since then."""
+    """The tick at which replication to the member last made progress. This is when the oldest in-flight append was
+    sent, or when `match` last advanced, whichever is later.
+    """
     differs_at: Index = 0
     """The index of the first entry that is committed on the member but missing from the leader's log, or 0 if there is
     none. A member that has diverged like this accepts no entries.
@@ -84,8 +92,8 @@ class FollowerProgress:
 
     @property
     def needs_probe(self) -> bool:
-        """True if the leader is still probing for the end of the member's log, and so must send an append even if there
-        are no new entries.
+        """True if the leader is still probing for the end of the member's log. The leader must then send an append even
+        if it has no new entries.
         """
         return self.state is ProgressState.PROBE and self.match < self.next - 1
 
@@ -129,8 +137,8 @@ class FollowerProgress:
         return True
 
     def record_lost_entries(self, last_index: Index) -> None:
-        """Record that the member's log ends before the index it had acknowledged, and resend from there. A stale report
-        costs only one extra probe.
+        """Record that the member's log now ends at `last_index`, before entries that it had acknowledged, and resend
+        the entries from that point. If the report is stale, the only cost is one extra probe.
         """
         self.match = last_index
         if self.state is not ProgressState.SNAPSHOT:

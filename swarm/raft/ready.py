@@ -29,8 +29,8 @@ class RaftRole(Enum):
     LEADER = "leader"
 
     __hash__ = object.__hash__
-    """An identity hash, for speed. The role is a dictionary key for every message, and the default enum hash is a
-    Python-level call.
+    """An identity-based hash, used for speed. The role is looked up in a dictionary for every message, and the default
+    hash of an enum is implemented in Python, which is slower.
     """
 
 
@@ -71,8 +71,8 @@ class Ready:
     hard_state: HardState | None
     """The hard state to persist, or None if it is unchanged."""
     snapshot: RaftSnapshot | None
-    """A snapshot to save before anything else and then pass to the application. It replaces the entire log and the
-    application state.
+    """A snapshot that the caller must save before anything else in this `Ready`, and then pass to the application. The
+    snapshot replaces the entire log and the application state.
     """
     entries: tuple[Entry, ...]
     """The entries to persist. They replace the stored log from `entries[0].index` onward."""
@@ -86,7 +86,9 @@ class Ready:
     """
     reads: tuple[ReadState, ...]
     reads_failed: tuple[int, ...]
-    """The contexts of reads that failed because the leader was lost. They may be retried."""
+    """The context values, as passed to `read_index`, of the reads that failed because the leader was lost. These reads
+    may be retried.
+    """
     chunks_wanted: tuple[ChunkRequest, ...]
     leadership: SoftState | None
     """The new soft state, or None if it is unchanged."""

@@ -1,4 +1,5 @@
-"""Decides when a member may rejoin after its disk may have lost the tail of its log, including votes and acknowledgments.
+"""Decides when a member may rejoin the cluster if its disk may have lost recent writes, including votes and
+acknowledged log entries.
 
 Raft assumes that a member never forgets a promise (paper, figure 2). A member that did could help elect a leader that
 lacks committed entries. It therefore stays silent until it can recover in one of two ways:
@@ -31,7 +32,7 @@ class MemberLogReport:
     last_term: Term
     last_index: Index
     voters: frozenset[RaftId]
-    """The voters that this member knows."""
+    """The IDs of the voters, according to this member's own view of the membership."""
     has_lost: bool = False
     """True if acknowledged entries are known to be missing."""
 
@@ -44,24 +45,26 @@ class RecoveryConditions:
     """The highest term known to any member."""
     last_term: Term
     last_index: Index
-    """The last index of the most up-to-date log. A leader's log must be at least as up to date."""
+    """The last index of the most up-to-date log among all members. Any future leader's log must be at least as up to
+    date as that log.
+    """
 
 
 @frozen
 class RecoveryBlocked:
-    """The reason why a recovering member must stay silent for now. The caller should retry later."""
+    """The reason why a recovering member cannot take part in the cluster yet. The caller should retry later."""
 
     missing: frozenset[RaftId]
     """The members that did not respond."""
     lossy: int
-    """The number of members known to have lost entries if they form a majority, or 0 otherwise."""
+    """The number of members that are known to have lost entries. This is 0 unless those members form a majority."""
 
 
 def evaluate_recovery(
     local_log: MemberLogReport, peer_logs: Iterable[MemberLogReport]
 ) -> RecoveryConditions | RecoveryBlocked:
-    """Decide whether a recovering member may participate again while the cluster has no leader. Return the conditions,
-    or the reason why it may not.
+    """Decide whether a recovering member may participate again while the cluster has no leader. Return the conditions
+    under which it may participate, or the reason why it must keep waiting.
     """
     logs = {log.raft_id: log for log in (*peer_logs, local_log)}
     newest = max(logs.values(), key=lambda log: (log.last_term, log.last_index))

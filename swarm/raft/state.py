@@ -46,8 +46,8 @@ class ReadRound:
 
 @define
 class IncomingSnapshot:
-    """A partially received snapshot. All chunks must come from the same sender, because other members split their
-    snapshots differently.
+    """A partially received snapshot. All chunks must come from the same sender, because each member may split its
+    snapshot into chunks differently.
     """
 
     sender: RaftId
@@ -79,20 +79,20 @@ class RaftState:
         is called.
         """
         self.wary_until = 0
-        """The tick at which the startup guard expires. Until then, or until a leader is known, this member campaigns
-        only if no voter rejects its pre-vote.
+        """The tick at which the startup guard expires. The guard makes a newly started member campaign only if no voter
+        rejects its pre-vote. The guard ends early once a leader is known.
         """
         self.forgotten: Index = 0
         """The index of a committed entry that this member acknowledged to the leader but no longer has, or 0 if there
         is none.
         """
         self.required_last_entry: tuple[Term, Index] = (0, 0)
-        """The (term, index) of the last entry that a leader must have. If it lies beyond the end of this log, this
-        member is missing entries.
+        """The (term, index) of the last entry that any leader's log must contain. If that entry is beyond the end of
+        this member's log, this member is missing entries.
         """
         self.differs_at: Index = 0
-        """The index of a committed entry in this log that the leader lacks, or 0 if there is none. While it is set,
-        this member follows the leader but neither acknowledges nor votes.
+        """The index of an entry that is committed in this log but missing from the leader's log, or 0 if there is none.
+        While the value is nonzero, this member follows the leader, but does not acknowledge entries or vote.
         """
         self.applied: Index = log.snapshot.index
         """The last index that the application has reported as applied."""
@@ -105,7 +105,7 @@ class RaftState:
         candidate) or the last quorum check (on the leader).
         """
         self.attempts = 0
-        """The number of campaigns since a leader was last heard from. Each one increases the backoff."""
+        """The number of campaigns since this member last heard from a leader. Each campaign increases the backoff delay."""
         self.timeout = 0
         """The randomized election timeout: the value of `elapsed` at which a follower or candidate campaigns."""
         self.votes: dict[RaftId, bool] = {}
@@ -152,8 +152,8 @@ class RaftState:
 
     @property
     def active_other_voters(self) -> list[RaftId]:
-        """The sorted IDs of the other voters that are responding to the leader. Right after a quorum check has reset
-        the flags, those of the previous period are used.
+        """The sorted IDs of the other voters that are responding to the leader. A quorum check resets each voter's
+        `active` flag, so right after a check, the flags from the previous period are used instead.
         """
         others, progress = self.other_voters, self.progress
         return [one for one in others if progress[one].active] or [one for one in others if progress[one].was_active]
@@ -186,15 +186,16 @@ class RaftState:
 
     @property
     def is_vote_durable(self) -> bool:
-        """True if the current term and vote are on disk. If they are not because writes are failing, a new vote could
-        not be stored either.
+        """True if the current term and vote are on disk. If disk writes are failing, this stays False, which shows that
+        a new vote could not be stored either.
         """
         return self.durable_vote == (self.term, self.vote)
 
     @property
     def in_startup_guard(self) -> bool:
-        """True if this member has just started and must campaign cautiously. Its disk may have been rolled back
-        undetectably, in which case a majority that includes it cannot be trusted.
+        """True if this member has just started, and so may campaign only if no voter rejects its pre-vote. The member's
+        disk may have been rolled back undetectably, in which case a majority that includes this member cannot be
+        trusted.
         """
         return self.ticks < self.wary_until
 
@@ -205,7 +206,9 @@ class RaftState:
 
     # --- sending ---------------------------------------------------------------------------------------------------
     def send(self, message: RaftMessage) -> None:
-        """Queue a message for immediate sending. It must not promise anything that a crash could undo."""
+        """Queue a message to be sent immediately. The message must not depend on state that is not yet durable, because
+        a crash could lose that state.
+        """
         self.outbox.append(message)
 
     def send_after_persist(self, message: RaftMessage) -> None:
@@ -243,8 +246,8 @@ class RaftState:
         self._set_leader(NO_MEMBER)
 
     def enter_recovery(self, lost_index: Index) -> None:
-        """Stop participating, because this member has lost the entry at `lost_index`, which it had acknowledged to the
-        leader.
+        """Enter recovery and stop participating in the cluster. This member has lost the entry at `lost_index` after
+        acknowledging that entry to the leader.
         """
         self.become_follower(self.term, NO_MEMBER)
         self.is_recovering, self.forgotten = True, lost_index
@@ -277,8 +280,8 @@ class RaftState:
         yield from self.reads_queued
 
     def reset_timeout(self) -> None:
-        """Pick the next randomized election timeout (paper 5.2). It is long while a leader may exist, and short between
-        campaign attempts.
+        """Pick the next randomized election timeout (paper 5.2). The timeout is long while a leader may still exist,
+        and short between failed campaigns.
         """
         config = self.config
         if not self.attempts:

@@ -18,9 +18,9 @@ class RaftView:
 
     @property
     def tick_batch_max(self) -> int:
-        """The maximum number of ticks that the caller may deliver at once. It is one heartbeat interval, so that a
-        local stall is not mistaken for a silent leader.
+        """The maximum number of ticks that the caller may deliver at once.
 
+        The limit is one heartbeat interval, so that a stall of this process is not mistaken for an unresponsive leader.
         The limit is higher if there are no other members.
         """
         state = self._state
@@ -136,7 +136,9 @@ class RaftView:
 
     @property
     def is_recovering(self) -> bool:
-        """True if this member is not participating until `finish_recovery` is called."""
+        """True if this member is recovering from possible data loss. It does not participate in the cluster until
+        `finish_recovery` is called.
+        """
         return self._state.is_recovering
 
     @property
@@ -169,14 +171,14 @@ class RaftView:
 
     @property
     def term_start_index(self) -> Index:
-        """The index of the first entry of the leader's term. Once it is applied, the leader has applied everything
-        committed in earlier terms.
+        """The index of the first entry of the leader's term. Once the leader has applied this entry, it has also
+        applied every entry that was committed in earlier terms.
         """
         return self._state.first_own
 
     @property
     def has_committed_in_term(self) -> bool:
-        """True if this member is the leader and has committed an entry in its own term, and with it all entries from
-        earlier terms.
+        """True if this member is the leader and has committed an entry in its own term. Committing such an entry also
+        commits all entries from earlier terms.
         """
         return self._state.role is RaftRole.LEADER and self._state.has_committed_in_term

@@ -1,4 +1,5 @@
-"""Defines `Actor`, the base class for subsystems. Handlers run one at a time, and jobs do the work that has to wait.
+"""Defines `Actor`, the base class for subsystems. An actor's message handlers run one at a time, and work that has to
+wait runs in background tasks called jobs.
 
 Each subclass builds its handler table when the class is defined, so two handlers for the same message fail at import
 time. Access an actor's fields only from its turns. An actor must start tasks only through `job`.
@@ -87,7 +88,9 @@ def _collect_handlers(cls: type) -> dict[type, Handler]:
 
 @frozen
 class _Callback(Message):
-    """An internal message that calls a function in a turn of the actor incarnation that scheduled it."""
+    """An internal message that makes an actor call a function in one of its turns. The function runs only in the
+    incarnation that scheduled it, not after a restart.
+    """
 
     actor: Actor
     scope: trio.CancelScope
@@ -128,7 +131,8 @@ class Actor:
     mailbox_capacity: ClassVar[int] = MAILBOX_CAPACITY
     shutdown_s: ClassVar[float] = SHUTDOWN_TIMEOUT_S
     is_patient: ClassVar[bool] = False
-    """Whether this is a low-priority actor, whose turns run after those of other actors in an event loop step.
+    """Whether this is a low-priority actor. In each step of the event loop, a low-priority actor handles its messages
+    after the other actors.
 
     Set this on actors with long turns, so that they do not delay frames that are ready to send.
     """
@@ -143,7 +147,7 @@ class Actor:
     _pending_calls: dict[Call[Any], None]
     """The pending calls made with `ask_then`, oldest first."""
     _has_ended: bool
-    """True once this incarnation has stopped or crashed. Late callbacks are then ignored."""
+    """True once this instance of the actor has stopped or crashed. Callbacks that arrive afterward are ignored."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -209,10 +213,11 @@ class Actor:
             await self.ref.tell(message)
 
     def post_self(self, message: Message) -> None:
-        """Queue a message for this actor without blocking. Use this from its turns or from callbacks.
+        """Queue a message for this actor without blocking. Use this from the actor's turns or from callbacks.
 
-        If the mailbox is full, a job waits for space. This does nothing once the incarnation has ended, because the
-        message would mean nothing to the next one and no more jobs can be started.
+        If the mailbox is full, a background job waits for space. The call does nothing once this instance of the actor
+        has stopped or crashed, because the message would be meaningless to a restarted instance and no more jobs can be
+        started.
         """
         if not self._has_ended and not self.ref.offer(message) and not self._cell.mailbox.closed:
             self.job(self.ref.tell, message)
@@ -279,8 +284,8 @@ class Actor:
         self.job(resubscribe_forever)
 
     def answer_in_job(self, turn: Turn[R], function: Callable[..., Awaitable[R]], *args: Any, name: str = "") -> None:
-        """Reply to the turn's request from a job. The function's return value is the reply, and a `SwarmError` that it
-        raises is the rejection.
+        """Run `function(*args)` in a background job, and use its return value as the reply to the turn's request. If
+        the function raises a `SwarmError`, the request is rejected with that error.
 
         The job is canceled if the caller cancels the request.
         """

@@ -57,7 +57,9 @@ class Call(Turn[R], Later[R]):
 
     @property
     def has_started(self) -> bool:
-        """True if the actor has taken the call from its mailbox. This is only meaningful at the moment the call fails."""
+        """True if the actor has taken the call from its mailbox. The value is meaningful only at the moment when the
+        call fails.
+        """
         return self.deferred or self._cell.call is self
 
     def defer(self) -> Later[R]:
@@ -89,8 +91,8 @@ class Call(Turn[R], Later[R]):
             self._on_cancel.append(callback)
 
     def abandon(self) -> None:
-        """Cancel the call on behalf of the caller. A job that is working on it is canceled, and a request that is still
-        queued is skipped.
+        """Cancel the call on behalf of the caller. If a job is working on the call, the job is canceled. If the request
+        is still queued, the actor skips it.
         """
         if self.settled:
             return
@@ -152,8 +154,8 @@ class ActorCell:
         """The call that the current turn is handling."""
         self.deferred: dict[Call[Any], None] = {}
         self.streams: dict[Sink[Any], None] = {}
-        """The open streams. This dict and `deferred` are used as ordered sets, so that a crash fails calls and streams
-        in a deterministic order.
+        """The actor's open streams. This dict and `deferred` are used as ordered sets, so that after a crash, the
+        pending calls and streams are failed in a deterministic order.
         """
         self.waits_for: ActorCell | None = None
         """The actor that the current turn is blocked on, used for deadlock detection."""
@@ -192,7 +194,9 @@ class ActorCell:
             stream.fail(error_type(reason))
 
     def reject(self, turn: object, error: SwarmError) -> bool:
-        """Fail the call or stream of this turn. Return False for a one-way message, which has no waiting caller."""
+        """Fail the call or stream that this turn is handling. Return False if the turn is handling a one-way message,
+        since no caller is waiting for the error.
+        """
         if isinstance(turn, Call):
             turn.fail(error)
         elif isinstance(turn, StreamTurn):
@@ -202,8 +206,8 @@ class ActorCell:
         return True
 
     def would_deadlock(self, target: ActorCell) -> bool:
-        """Return True if waiting for `target` would deadlock, because it is this actor or is directly or indirectly
-        waiting for it.
+        """Return True if waiting for `target` would deadlock. That is the case if `target` is this actor, or is
+        directly or indirectly waiting for this actor.
         """
         seen: ActorCell | None = target
         while seen is not None:

@@ -29,7 +29,9 @@ class TurnContext:
 
 @frozen
 class JobContext:
-    """The context of an actor's job. `call` is the call whose turn started the job, or None."""
+    """The context of an actor's background job. `call` is the request that the actor was handling when it started the
+    job, or None.
+    """
 
     cell: ActorCell
     call: Call[Any] | None
@@ -43,8 +45,8 @@ replying_job: ContextVar[tuple[trio.lowlevel.Task, Caller] | None] = ContextVar(
 def find_current_caller() -> Caller | None:
     """Return the caller whose request the running job is replying to, or None outside such a job.
 
-    Tasks started by the job inherit its context, and turns of other actors may run inside it. Neither acts on the
-    caller's behalf.
+    Tasks that the job starts inherit its context, and the turns of other actors may run inside the job's task. Those
+    tasks and turns do not act on the caller's behalf.
     """
     found = replying_job.get()
     if found is None or is_in_step() or found[0] is not trio.lowlevel.current_task():
@@ -54,7 +56,9 @@ def find_current_caller() -> Caller | None:
 
 @frozen
 class CallContext:
-    """The chain and deadline that an outgoing call inherits from the running task."""
+    """The call chain (the actors that are blocked on the call) and the deadline that an outgoing call inherits from the
+    running task.
+    """
 
     chain: Chain
     deadline: float
@@ -91,11 +95,13 @@ _NODE_SEPARATOR = "@"
 
 
 def qualify_chain(chain: Sequence[str], node_id: str) -> Chain:
-    """Return the chain for sending from node `node_id`, with the node ID appended to each local path."""
+    """Return the call chain in the form in which node `node_id` sends it to other nodes: the node ID is appended to
+    each local actor path.
+    """
     return tuple(path if _NODE_SEPARATOR in path else f"{path}{_NODE_SEPARATOR}{node_id}" for path in chain)
 
 
 def localize_chain(chain: Sequence[str], node_id: str) -> Chain:
-    """Return the chain as seen from node `node_id`, with the node ID stripped from that node's own paths."""
+    """Return the call chain as seen from node `node_id`: the node ID is stripped from the paths of that node's own actors."""
     own = f"{_NODE_SEPARATOR}{node_id}"
     return tuple(path.removesuffix(own) for path in chain)

@@ -53,7 +53,7 @@ class ActorFailed(Exception):
 
 
 def flatten_errors(error: BaseException) -> list[BaseException]:
-    """Return the leaf exceptions of an exception group, in order. For any other exception, return a list of just that one."""
+    """Return the leaf exceptions of an exception group, in order. If `error` is not a group, return `[error]`."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [leaf for member in error.exceptions for leaf in flatten_errors(member)]

@@ -1,6 +1,6 @@
 """Implements `Ref` for actors on this node.
 
-Its methods put messages into the mailbox, and reject those that could never get a reply.
+The methods of a local ref put messages into the actor's mailbox. They reject requests that could never get a reply.
 """
 
 from __future__ import annotations

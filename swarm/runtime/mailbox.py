@@ -19,7 +19,9 @@ from swarm.runtime.step import InlineRunner, schedule_in_step
 
 @define(eq=False)
 class ParkedItem:
-    """An item that is waiting for mailbox space. `task` is the parked sender, or None if the sender is not blocked on it."""
+    """An item that is waiting for space in a mailbox. `task` is the sender's blocked task, or None if the sender queued
+    the item without blocking.
+    """
 
     item: Any
     task: trio.lowlevel.Task | None = None
@@ -36,15 +38,19 @@ class Mailbox:
     closed: str = ""
     """The reason why the mailbox was closed, or an empty string while it is open."""
     reader: trio.lowlevel.Task | None = None
-    """The parked reader task. When an item arrives, `deputy` is queued to run in the current step."""
+    """The reader task, while it is blocked waiting for an item. When an item arrives, `deputy` is scheduled to handle
+    it in the current event loop step.
+    """
     urgent: int = 0
     """The number of urgent items, which are at the front of `items`."""
     deputy: InlineRunner | None = None
-    """The inline runner that handles items for the parked reader in the step in which they arrive. If None, the reader
-    is always woken.
+    """The runner that handles items on behalf of the blocked reader task, in the same event loop step in which they
+    arrive. If None, the reader task is always woken instead.
     """
     is_patient: bool = False
-    """Whether to run `deputy` late in the step, after connections have sent what is already pending."""
+    """Whether to run `deputy`, the inline item handler, late in the event loop step, after connections have sent their
+    pending data.
+    """
 
     def has_space(self) -> bool:
         """Return True if the next item would be queued without waiting."""
@@ -71,8 +77,8 @@ class Mailbox:
         return True
 
     def push(self, item: Any, *, is_urgent: bool = False) -> ParkedItem | None:
-        """Queue an item, or put it on the wait list if the mailbox is full, without parking the sender. An item that
-        has to wait loses its urgency.
+        """Queue an item without blocking the sender. If the mailbox is full, put the item on the wait list, where it is
+        no longer treated as urgent.
 
         Return the wait list entry, or None if the item was queued immediately.
         """
@@ -101,7 +107,7 @@ class Mailbox:
         await trio.lowlevel.wait_task_rescheduled(abort_put)
 
     def withdraw(self, parked_item: ParkedItem) -> None:
-        """Remove an item from the wait list. If it has been queued in the meantime, it stays queued."""
+        """Remove an item from the wait list. If the item has already moved into the mailbox, it stays there."""
         if not parked_item.withdrawn:
             parked_item.withdrawn = True
             self.waiting.remove(parked_item)

@@ -24,9 +24,11 @@ from collections.abc import Callable
 import trio
 
 LOW_PRIORITY_BUDGET_S = 0.005
-"""Seconds per event loop pass that low-priority actors share. The turn that exceeds the budget can add up to 10 ms."""
+"""The time, in seconds, that all low-priority actors together may run in one event loop pass. The turn that exceeds
+this budget can overrun it by up to 10 ms.
+"""
 PASS_GATE_OPEN_S = 0.005
-"""Seconds into an event loop pass after which a `PassGate` closes."""
+"""The time, in seconds from the start of an event loop pass, after which a `PassGate` closes."""
 GATE_TASKS_PER_PASS = 32
 """The number of tasks that a closed `PassGate` admits per pass. Handling a message from a node takes 0.1 to 0.3 ms."""
 
@@ -85,7 +87,9 @@ async def wait_for_low_priority_budget(run_urgent_turns: Callable[[], None]) -> 
 
 
 def charge_low_priority_budget(seconds: float) -> None:
-    """Charge the duration of a low-priority actor's turns to the current pass's budget."""
+    """Subtract the time that a low-priority actor has spent handling messages from the budget of the current event loop
+    pass.
+    """
     _passes.current.patient_s += seconds
 
 
@@ -96,7 +100,9 @@ class PassQueue:
         self._fifo_lock = trio.StrictFIFOLock()
 
     async def wait_for_turn(self) -> None:
-        """Wait until this task is admitted. The code up to the next `await` runs in the admitted pass."""
+        """Wait until the queue admits this task. The caller's code up to its next `await` runs in the event loop pass
+        in which the task was admitted.
+        """
         async with self._fifo_lock:
             pass  # Releasing hands the lock to the next task, which runs in the next pass.
 
@@ -109,8 +115,8 @@ class PassGate:
         self._waiting = 0
 
     async def wait_for_turn(self) -> None:
-        """Wait for a pass that has time for this task. Return immediately if the current pass does and no other task is
-        waiting.
+        """Wait for an event loop pass that has time left for this task. Return immediately if the current pass has time
+        left and no other task is waiting.
         """
         if not self._waiting and trio.current_time() - _passes.current.began < PASS_GATE_OPEN_S:
             return

@@ -44,13 +44,15 @@ class ReconcileRetryPolicy(Generic[E]):
     error: type[E]
     """The exception type to retry on. Any other exception is a bug and crashes the actor."""
     first_s: float
-    """The maximum delay after the first failure. It doubles with each further failure."""
+    """The maximum retry delay, in seconds, after the first failure. The maximum doubles with each further failure."""
     most_s: float
     draw: Callable[[float, float], float]
-    """The jitter function, normally `Entropy.uniform`. It picks a delay between half the maximum and the maximum."""
+    """The function that adds jitter to the retry delay, normally `Entropy.uniform`. It picks a delay between 50% and
+    100% of the current maximum.
+    """
     is_patient: bool = False
-    """Whether new changes also wait for the backoff delay. If false, a change cuts the delay short, since it may fix
-    the error.
+    """Whether a change to the desired state must also wait for the backoff delay. If False, a change triggers a retry
+    right away, because the change may fix the error.
     """
 
     def compute_delay_s(self, failures: int) -> float:
@@ -102,7 +104,9 @@ class Reconciler(Generic[T, E]):
         """An event that is set, and then replaced, each time an operation finishes."""
 
     def trigger(self) -> None:
-        """Reconcile with the current desired state, either immediately or after the running operation and its delay."""
+        """Request a reconciliation with the current desired state. It starts immediately if possible, and otherwise
+        after the running operation and the delay that follows it.
+        """
         self._desired_generation += 1
         self._schedule_next()
 

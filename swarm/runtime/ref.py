@@ -34,7 +34,7 @@ DEFAULT_STREAM_WINDOW = 64
 """The default number of items that a stream buffers for a slow reader."""
 
 LOCAL_ACTOR_ROLE = "actor"
-"""The role of callers that are code on this node rather than peers."""
+"""The role of a caller that is code running on this node, as opposed to a remote peer."""
 
 
 @frozen
@@ -47,8 +47,8 @@ class Caller:
     cluster_id: str = ""
     address: str = ""
     reach: Callable[[str], Ref] | None = field(default=None, eq=False, repr=False)
-    """A function that returns a ref to one of the caller's actors by name, using the link on which the message arrived.
-    None for forwarded and local callers.
+    """A function that takes an actor name and returns a ref to that actor on the caller's side, using the link on which
+    the message arrived. None if the caller is local or the request was forwarded.
     """
     audit: AuditedRequest | None = field(default=None, eq=False, repr=False)
     """The request to record in the audit log. The router sets it if the request's transactions must be audited."""

@@ -1,4 +1,5 @@
-"""Implements scopes: groups of actors that start and stop together. All of them have exited when the scope's context exits.
+"""Implements scopes: groups of actors that start and stop together. By the time a scope's context manager exits, all of
+the scope's actors have exited.
 
 A scope is an ordered nursery. Its children (actors and nested scopes) stop in the reverse of their start order, each
 within its own timeout. Cancellation carries a reason and has no grace period. An actor that exceeds its restart limit
@@ -108,7 +109,7 @@ class Scope:
         return ref
 
     async def stop_actor(self, ref: LocalRef, reason: str) -> None:
-        """Gracefully stop one actor of this scope and wait for it to exit. Do nothing if it already has."""
+        """Gracefully stop one actor of this scope and wait for it to exit. Do nothing if the actor has already exited."""
         cell = ref._cell
         self._check_not_waiting_on_self(cell)
         cell.request_stop(reason)
@@ -141,8 +142,8 @@ class Scope:
         self._nursery.cancel_scope.cancel(reason)
 
     def fail(self, failure: ActorFailed) -> None:
-        """Handle an actor that exceeded its restart limit: stop the others gracefully, then raise `failure` from the
-        context.
+        """Handle an actor that exceeded its restart limit. Stop the scope's other children gracefully, then raise
+        `failure` from the scope's context manager.
         """
         if self._failure is None:
             self._failure = failure

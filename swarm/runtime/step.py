@@ -19,12 +19,12 @@ from typing import Protocol
 import trio
 
 STEP_BUDGET_S = 0.002
-"""Seconds after which the remaining work in a step is handed to its own tasks. This equals the time limit for an
-actor's batch of turns.
+"""The time limit of a step, in seconds. Any work that remains after this time is left to each actor's or connection's
+own task. The value equals the time limit for an actor's batch of turns.
 """
 STEP_RUNS_MAX = 128
-"""The maximum number of queue entries that run in one step. This also bounds a step under a virtual clock, which does
-not advance.
+"""The maximum number of queue entries that run in one step. This limit is also what ends a step under a virtual clock,
+where time does not advance during the step.
 """
 
 
@@ -65,7 +65,9 @@ def schedule_in_step(runner: InlineRunner, *, last: bool = False) -> bool:
 
 
 def is_in_step() -> bool:
-    """Return True if a step is open. If so, the running code may be a turn of any actor, regardless of the current task."""
+    """Return True if a step is open. Inside a step, any actor's turn may run inline, so the current task does not
+    identify the running actor.
+    """
     return _step.is_open
 
 

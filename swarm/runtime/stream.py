@@ -30,8 +30,8 @@ class StreamBuffer(Generic[T]):
             raise ValueError(f"a stream's window must hold at least one item, not {window}")
         self.window = window
         self.deputy: Callable[[T], bool] | None = None
-        """A function that consumes an item for the blocked reader, in the sender's step. If it returns False, the item
-        is buffered for the reader.
+        """A function that consumes an item on behalf of the blocked reader, inline in the sender's event loop step. If
+        the function returns False, the item is buffered for the reader.
         """
         self._items: deque[T] = deque()
         self._reader: trio.lowlevel.Task | None = None

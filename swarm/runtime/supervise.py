@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from swarm.runtime.scope import Scope
 
 TURNS_PER_BATCH_MAX = 128
-"""The maximum number of turns before an actor yields to other tasks. This also bounds a batch under a virtual clock,
-which does not advance.
+"""The maximum number of turns that an actor runs before it yields to other tasks. This limit is also what ends a batch
+under a virtual clock, where time does not advance during the batch.
 """
 TURN_BATCH_BUDGET_S = 0.002
 """Seconds after which an actor yields to other tasks. This is one fifth of the time that a single turn is allowed to take."""
@@ -64,7 +64,7 @@ Restart.NEVER = Restart(intensity=0)
 
 @define(eq=False)
 class Supervisor:
-    """The supervisor of one actor, which runs each of its incarnations in turn."""
+    """The supervisor of one actor. It runs the actor, and starts a new instance of the actor after a crash."""
 
     cell: ActorCell
     ref: LocalRef
@@ -307,7 +307,9 @@ class Supervisor:
 
 @define(eq=False)
 class _InlineTurnRunner:
-    """A runner for an idle actor's turns. It runs them in the sender's step, but in the actor's own context."""
+    """Runs an idle actor's turns inline, in the event loop step of the message's sender. The turns still run in the
+    receiving actor's own context.
+    """
 
     supervisor: Supervisor
     actor: Actor

@@ -26,7 +26,9 @@ class Trace:
         """
 
     def on_turn_finished(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
-        """Observe a completed turn of the actor at path `actor`. `caller` is the sender as the actor saw it."""
+        """Observe a completed turn of the actor at path `actor`. `caller` is the sender identity that was passed to the
+        actor.
+        """
 
     def on_actor_started(self, actor: str, restarts: int) -> None:
         """Observe that the actor has started and is handling messages."""

@@ -47,7 +47,7 @@ class Turn(Generic[R]):
 
     @property
     def chain(self) -> Chain:
-        """The paths of the actors whose turns are blocked on this one."""
+        """The paths of the actors whose turns are blocked waiting for this turn."""
         return NO_CHAIN
 
     def defer(self) -> Later[R]:

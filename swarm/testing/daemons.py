@@ -156,7 +156,9 @@ def _kill_processes(pids: list[int]) -> list[int]:
 
 
 def _remove_task_files(directory: Path) -> None:
-    """Delete the in-memory secrets and configs of the tasks of this directory's nodes, which nothing else would clean up."""
+    """Delete the in-memory secrets and configs that the nodes under `directory` created for their tasks. Nothing else
+    would clean up these files.
+    """
     for file in directory.glob(f"*/{NODE_FILE}"):
         try:
             node_id = json.loads(file.read_bytes())["node_id"]

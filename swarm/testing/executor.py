@@ -291,7 +291,7 @@ class SimulatedLogStream:
 
 
 class SimulatedExecutor:
-    """The executor for one incarnation of an agent on a simulated host; see `executors.base.Executor`."""
+    """The simulated executor that an agent uses from its start until its exit; see `executors.base.Executor`."""
 
     controllers: type[SimulatedController] = SimulatedController
 

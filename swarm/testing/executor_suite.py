@@ -35,7 +35,9 @@ task that ignores its stop signal.
 LONG_STOP_GRACE_S = 40.0
 SHORT_STOP_GRACE_S = 0.3
 CANCEL_DELAYS_S = (0.0, 0.002, 0.02, 0.2)
-"""The delays in seconds after which a call is canceled: at its first checkpoint, and at arbitrary later points."""
+"""The delays, in seconds, after which the tests cancel a call. A delay of 0 cancels the call at its first checkpoint,
+and the other delays at arbitrary later points.
+"""
 
 
 @frozen
@@ -57,8 +59,8 @@ class WorkloadBehavior:
     """
 
     def to_shell_script(self) -> str:
-        """Return the behavior as a script for `sh -c`, for runtimes that can run a shell and expand the script's
-        placeholders.
+        """Return the behavior as a script for `sh -c`. The runtime must be able to run a shell and to expand the
+        placeholders in the script.
         """
         lines = [f"echo '{line}'" for line in self.out] + [f"echo '{line}' >&2" for line in self.err]
         for use in self.files:
@@ -89,8 +91,8 @@ class Harness(Protocol):
         ...
 
     async def leftovers(self, task_id: TaskId) -> list[str]:
-        """Return everything that remains of this task on the host, such as files and processes. This must not use the
-        executor.
+        """Return everything that remains of this task on the host, such as files and processes. Implementations must
+        inspect the host directly, without using the executor.
         """
         ...
 
@@ -335,8 +337,8 @@ class TaskUnderTest:
     controller: Controller
     workload: Workload
     restarted: Callable[[], Executor]
-    """A function that creates another executor for the same node, as a restarted agent does, and starts its background
-    work.
+    """A function that simulates an agent restart: it creates a new executor for the same node and starts the executor's
+    background work.
     """
 
     def adopt(self) -> Controller:
@@ -346,7 +348,7 @@ class TaskUnderTest:
 
 @asynccontextmanager
 async def open_task(harness: Harness, behaviour: WorkloadBehavior) -> AsyncIterator[TaskUnderTest]:
-    """Yield a task on an executor whose background work is running. Remove the task on exit."""
+    """Start an executor's background work, and yield a task on that executor. Remove the task on exit."""
     with trio.fail_after(TEST_CASE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
 
@@ -376,7 +378,9 @@ async def read_logs(controller: Controller, options: LogOptions) -> list[bytes]:
 
 
 async def wait_for_line(controller: Controller, wanted: bytes) -> None:
-    """Wait until the task has printed this line. By then it has installed its signal handler."""
+    """Wait until the task has printed the `wanted` line. A task installs its signal handler before it prints, so it is
+    then safe to signal.
+    """
     async for line in controller.logs(LogOptions(follow=True)):
         if line.data == wanted:
             return

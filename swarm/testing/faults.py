@@ -28,7 +28,9 @@ from swarm.wire.messages.control import FenceNode, RemoveNode
 WorldAction: TypeAlias = Callable[[World], Awaitable[None]]
 """A fault or an operator's action, as an async function of the world."""
 NODE_REMOVAL_TIMEOUT_S = 60.0
-"""Seconds for which an operator tries to remove a lost node. If that fails, the old host comes back."""
+"""Seconds for which the simulated operator keeps trying to remove a lost node. If the removal fails, the node's host is
+brought back.
+"""
 DAEMON_STOP_TIMEOUT_S = 150.0
 """Seconds within which a stopping daemon must exit."""
 HOST_REPLACEMENT_TIMEOUT_S = 240.0
@@ -48,8 +50,8 @@ def pick_manager(world: World) -> str:
 
 
 def pick_victim(world: World, *, managers: bool = False) -> SimNode:
-    """Return a random node to inject a fault into. Half of the picks are restricted to managers, and a third of those
-    pick the leader.
+    """Return a random node to inject a fault into. Half of the time the node is chosen among the managers, and in a
+    third of those cases it is the leader.
     """
     draw = world.entropy.integer
     nodes = list(world.nodes.values())
@@ -129,7 +131,7 @@ async def pause_daemon(world: World) -> None:
 
 
 async def replace_host(world: World) -> None:
-    """Lose a random host permanently: remove its node by force, and let a new host with the same name join."""
+    """Simulate the permanent loss of a random host. Remove its node by force, and join a new host with the same name."""
     node = pick_victim(world)
     if not node.is_up or not node.node_id:
         return
@@ -146,8 +148,8 @@ async def replace_host(world: World) -> None:
 
 
 async def remove_lost_node(world: World, node_id: str) -> None:
-    """Remove a lost node, retrying until it succeeds. A manager can be removed only once it is considered lost and the
-    others keep quorum without it.
+    """Remove a lost node, retrying until the removal succeeds. A manager can be removed only once it is considered
+    lost, and only if the other managers keep quorum without it.
     """
     while node_id in {one.id for one in world.checkers.store.nodes()}:
         try:
@@ -195,7 +197,7 @@ async def isolate_host(world: World) -> None:
 
 
 async def block_one_direction(world: World) -> None:
-    """Let a random manager send but not receive for a while, or the reverse."""
+    """Block either all incoming or all outgoing traffic of a random manager for a while."""
     name = pick_victim(world, managers=True).name
     others = [other for other in world.nodes if other != name]
     deaf = world.entropy.integer(0, 1)
@@ -324,7 +326,9 @@ async def heal(world: World, also: WorldAction | None = None) -> None:
 
 
 async def _finish_host_replacements(world: World) -> None:
-    """Rejoin the hosts whose nodes were removed, and remove the nodes that no longer have a host."""
+    """Replace each host whose node was removed with a new host that joins the cluster. Then remove the nodes that no
+    longer have a host.
+    """
     for node in world.nodes.values():
         if node.node_id and node.node_id not in {one.id for one in world.checkers.store.nodes()}:
             await world.crash(node.name)

@@ -1,4 +1,4 @@
-"""Checks that every actor that a leader starts stops when its term ends.
+"""Checks that all actors started by a leader stop when the leader's term ends.
 
 The check runs periodically rather than after turns, because a leftover actor may never have another turn.
 """
@@ -15,13 +15,13 @@ from swarm.testing.sim_node import SimNode
 LEADER_SCOPE_CHECK_INTERVAL_S = 0.5
 """Seconds between two checks."""
 STALE_LEADER_GRACE_S = 1.0
-"""Seconds for which a term's leader scope may survive after another term has started."""
+"""Seconds for which the actors of a former leader may keep running after a new term has started."""
 
 
 async def watch_leader_scopes(nodes: Mapping[str, SimNode], fail: Callable[[str], None]) -> None:
     """Check the leader scopes of all nodes periodically until canceled."""
     stale: dict[tuple[str, str], float] = {}
-    """For each (host, actor), the time when the actor was first seen outside its own term."""
+    """For each (host, actor), the time when the actor was first seen still running after its Raft term had ended."""
     while True:
         await trio.sleep(LEADER_SCOPE_CHECK_INTERVAL_S)
         for node in nodes.values():

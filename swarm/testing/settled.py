@@ -114,7 +114,8 @@ def _find_membership_mismatch(nodes: Collection[SimNode], checkers: Checkers) ->
 
 
 def _find_stale_runtime_status(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """Describe a runtime that has recovered but that the managers still consider unresponsive, or return "".
+    """Describe a runtime that has recovered but is still marked as unresponsive by the managers. Return "" if there is
+    none.
 
     Until the managers learn of the recovery, the node gets no new tasks.
     """
@@ -128,7 +129,9 @@ def _find_stale_runtime_status(nodes: Collection[SimNode], checkers: Checkers) -
 
 
 def _find_task_leftovers(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """Describe a container, directory or secret left on a host by a task that the managers no longer know, or return ""."""
+    """Describe a container, directory or secret that an unknown task has left on a host, or return "" if there is none.
+    A task is unknown if the managers no longer have a record of it.
+    """
     for node in nodes:
         machine = node.machine.tasks
         running = [workload.task_id for workload in machine.running()]
@@ -152,7 +155,9 @@ def _find_certificate_role_mismatch(nodes: Collection[SimNode], checkers: Checke
 
 
 def _find_stale_root_ca(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """Describe an unfinished root rotation or a node that still uses another root, or return ""."""
+    """Describe an unfinished root CA rotation, or a node that still uses an outdated root CA. Return "" if there is
+    neither.
+    """
     cluster = checkers.store.cluster
     if cluster is None or cluster.rotation is not None:
         return "a root CA rotation is still in progress"
@@ -166,7 +171,7 @@ def _find_stale_root_ca(nodes: Collection[SimNode], checkers: Checkers) -> str:
 
 
 def _find_disk_lock_mismatch(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """Describe a disk whose lock differs from the one that the cluster requires, or return ""."""
+    """Describe a node whose disk does not match the cluster's autolock state, or return "" if all disks match."""
     cluster = checkers.store.cluster
     if cluster is None or not cluster.lock.generation:
         return ""

@@ -192,7 +192,7 @@ class SimNode:
 
 
 def find_leader(nodes: Iterable[SimNode]) -> SimNode | None:
-    """Return the running manager that leads in the highest term, or None if there is no leader."""
+    """Return the running manager that is the leader of the highest Raft term, or None if there is no leader."""
     leading = [node for node in nodes if node.is_up and node.raft is not None and node.raft.is_leader]
     return max(leading, key=lambda node: node.raft.term, default=None)
 

@@ -55,7 +55,9 @@ class SimulatedTask:
     lines: list[LogLine] = field(factory=list)
     changed: trio.Event = field(factory=trio.Event)
     leased_until: float = inf
-    """The time at which the task's lease expires and the host kills it, whatever the daemon does. Each renewal extends it."""
+    """The time at which the task's lease expires. The host then kills the task, regardless of the daemon's state. Each
+    renewal extends the lease.
+    """
 
     @property
     def exit_time(self) -> float:

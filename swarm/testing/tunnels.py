@@ -31,7 +31,9 @@ cluster.
 
 
 def enable_tunnels(world: World) -> SimulatedTunnelNetwork:
-    """Give tunnels to all hosts that are added from now on, and check their frames after each change."""
+    """Enable encrypted tunnels on all hosts that are added from now on. After each change to a tunnel, check that the
+    hosts still accept each other's frames.
+    """
     entropy = SeededEntropy(f"tunnels {world.seed}")
 
     def can_deliver_handshake(source: str, target: str) -> bool:

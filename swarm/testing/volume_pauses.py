@@ -1,5 +1,5 @@
-"""Runs the real container pausing code of a replication round against a simulated engine, and checks that no container
-stays paused.
+"""Tests the real code that pauses containers for a volume snapshot against a simulated engine, and checks that no
+container stays paused.
 
 Some pauses are hit by a fault: the transfer process is stopped or killed at a random time, or the engine does not reply
 to a call but carries it out later.
@@ -39,7 +39,9 @@ class _HostPauseState:
 
 @define
 class _FakePausePorts:
-    """A fake Docker Engine and pause record for one transfer process. Calls do nothing once that process is killed."""
+    """A fake Docker Engine and a fake record of paused containers, for one transfer process. Calls have no effect once
+    that process has been killed.
+    """
 
     machine: _HostPauseState
     entropy: Entropy

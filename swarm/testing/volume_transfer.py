@@ -45,19 +45,21 @@ CONNECT_TIMEOUT_S = 5.0
 STEP_TIME_RANGE_S = (0.0, 0.1)
 COPY_PASS_DURATION_RANGE_S = (0.05, 3.0)
 ROUNDS_PER_LONG_PAUSE = 25
-"""One in this many replication rounds is abandoned because its pause would take too long."""
+"""The odds of a simulated long pause: one in this many replication rounds is abandoned because its containers would be
+paused for too long.
+"""
 ABANDONED_ROUND_RETRY_DELAY_MIN_S = 60.0
-"""The minimum number of seconds before a target may repeat an abandoned round."""
+"""The minimum number of seconds before the receiving node may retry an abandoned replication round."""
 REQUEST_SKEW_MAX_S = 5.0
-"""The maximum number of seconds by which a source node may receive its request later than the target node. Within this
-time, an unknown transfer token must not be reported to operators as an error.
+"""The maximum delay, in seconds, between the target node and the source node receiving their requests for the same
+transfer. During this time, an unknown transfer token must not be reported to operators as an error.
 """
 UNKNOWN_TOKEN_MESSAGE = "does not recognize the transfer token"
 
 
 class ProcedureRunner(Protocol):
-    """A callable that runs a procedure on a disk for one daemon incarnation. It raises `TreeCopyError` if the daemon exits
-    first.
+    """A callable that runs a volume procedure on a disk on behalf of one daemon incarnation. It raises `TreeCopyError`
+    if the daemon exits before the procedure finishes.
     """
 
     async def __call__(self, disk: VolumeDisk, life: DaemonIncarnation, procedure: Callable[[VolumeDisk], T]) -> T: ...
@@ -109,7 +111,9 @@ class SimTransfer:
                 )
 
     def make_handlers(self) -> Mapping[type, Callable[[SimMachine, Any], Awaitable[object]]]:
-        """Return the request handlers for `EngineHooks.orders`. The engine reports any other request as a violation."""
+        """Return the request handlers for `EngineHooks.orders`. The simulated engine reports a request without a
+        handler as a violation.
+        """
         writing: dict[type, Callable[[_TransferProcessState, Any], Awaitable[object]]] = {
             transfer.ReceiveVolume: self._receive_volume,
             transfer.CleanUpMove: self._finish_move,
@@ -162,8 +166,8 @@ class SimTransfer:
         request: transfer.ReceiveVolume | transfer.ReceiveSnapshot,
         kind: type[Offer],
     ) -> tuple[_TransferProcessState, Offer]:
-        """Return the source process for a request, and the source's matching request to send. Raise `TreeCopyError` if
-        that fails.
+        """Connect to the source node of a receive request. Return the source's transfer process and its matching send
+        request, or raise `TreeCopyError`.
         """
         here, there, network = target.disk.host, request.source.rpartition(":")[0], self._world.network
         if network.is_blocked(here, there) or network.is_blocked(there, here):
@@ -292,7 +296,7 @@ class SimTransfer:
 
 
 def _start_copy_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: bool) -> SimDirectory:
-    """Run the source's checks for a move, and return the directory to send."""
+    """Run the source node's checks for a volume move, and return the directory to send."""
     name, services = offer.volume, offer.services
     procedures.check_send_source(disk, name, offer.generation, offer.successor)
     if is_last:

@@ -39,7 +39,9 @@ T = TypeVar("T")
 
 WRITE_INTERVAL_S = 1.0
 PROCEDURE_DELAY_RANGE_S = (0.0, 0.05)
-"""The range of the delay in seconds between calling a procedure and running it, and again before its result arrives."""
+"""The range, in seconds, of two simulated delays: one before a volume procedure runs, and one before its result reaches
+the caller.
+"""
 
 
 @define(eq=False)
@@ -90,8 +92,8 @@ class SimVolumes:
         world.start_soon(self._write_forever)
 
     def attach_disk(self, machine: SimMachine, *, keeps_disk: bool = False) -> None:
-        """Give a new host a disk. If it replaces another host, that host's disk is destroyed, or reused if `keeps_disk`
-        is set.
+        """Attach a disk to a new host. If the host replaces an old host, the old host's disk is destroyed, unless
+        `keeps_disk` is set, in which case it is reused.
         """
         disk = self._disks.get(machine.name)
         if disk is not None:
@@ -155,8 +157,8 @@ class SimVolumes:
         }
 
     def remove_volume(self, disk: VolumeDisk, volume: str) -> bool:
-        """Simulate `docker volume rm`. Return False if the engine refuses because a container is using the volume or is
-        about to.
+        """Simulate `docker volume rm`. Return False if the engine refuses because a running or starting container uses
+        the volume.
         """
         created = [task.workload for task in disk.machine.tasks.tasks.values() if task.started_at is None]
         if disk.list_mounts(volume) or any(volume in list_mounted_volumes(work.spec, work.slot) for work in created):
@@ -167,8 +169,8 @@ class SimVolumes:
 
     # --- procedures ------------------------------------------------------------------------------------------------
     async def execute(self, disk: VolumeDisk, life: DaemonIncarnation, procedure: Callable[[VolumeDisk], T]) -> T:
-        """Run a procedure instantaneously, and then check that it removed no needed data. Raise `TreeCopyError` if the
-        daemon is killed.
+        """Run a volume procedure without advancing virtual time, and then check that it did not remove any data that is
+        still needed. Raise `TreeCopyError` if the daemon is killed.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if life.revoked:
@@ -185,7 +187,8 @@ class SimVolumes:
                 self.rules.check_durability(f"{disk.host} changed its volume directories")
 
     async def crash_in_procedure(self, steps: int, *, power: bool) -> SimNode | None:
-        """Crash the host that is about to make the `steps`-th disk change from now, and return its node.
+        """Wait for `steps` more disk changes on any host, and crash the host that is about to make the last of them.
+        Return that host's node.
 
         Return None at once if such a crash is already scheduled.
         """

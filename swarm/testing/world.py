@@ -283,7 +283,7 @@ class World:
 
     @property
     def leader(self) -> SimNode | None:
-        """The manager that leads in the highest term, or None if there is no leader."""
+        """The manager that is the leader of the highest Raft term, or None if there is no leader."""
         return find_leader(self.nodes.values())
 
     async def boot(self, managers: int, workers: int) -> None:
@@ -349,8 +349,8 @@ class World:
         return find_unsettled_reason(self.nodes.values(), self.checkers, self.links, through)
 
     async def converge(self, within_s: float, *, stays_s: float = 5.0) -> None:
-        """Wait until the cluster has matched its declared state for `stays_s` seconds. Taking longer than `within_s` is
-        a violation.
+        """Wait until the cluster has matched its declared state for `stays_s` seconds. Record a violation if it has not
+        converged within `within_s` seconds.
         """
         await wait_until_settled(self.checkers, self.find_problem, within_s, stays_s)
         for node in self.nodes.values():

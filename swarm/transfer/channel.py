@@ -32,7 +32,9 @@ represents with lone surrogates.
 
 @frozen
 class ConfigFrame:
-    """Replaces the node's TLS credentials and the list of nodes to refuse. It is the first frame that the process gets."""
+    """A frame that replaces the node's TLS credentials and the list of nodes whose connections are refused. It is the
+    first frame that the transfer process receives.
+    """
 
     cluster_id: str
     certificate_pem: bytes
@@ -70,7 +72,8 @@ class ResultFrame:
 
     id: int
     result: object
-    """The request's result, unstructured because its type depends on the request: see `encode_result` and `decode_result`."""
+    """The request's result as plain data, because its type depends on the request. See `encode_result` and `decode_result`.
+    """
 
 
 @frozen
@@ -102,7 +105,7 @@ def encode_result(result: object) -> object:
 
 
 def decode_result(request: TransferRequest[R], frame: ResultFrame) -> R:
-    """Structure a result as the type that the request's class declares."""
+    """Convert the plain data in a result frame to the result type that the request's class declares."""
     (base,) = type(request).__orig_bases__  # type: ignore[attr-defined]  # `TransferRequest[ResultType]`
     (result_type,) = get_args(base)
     return cast("R", _converter.structure(frame.result, result_type))

@@ -61,7 +61,9 @@ R = TypeVar("R")
 
 TRANSFER_PROCESS_MODULE = "swarm.transfer.process"
 DEFAULT_TRANSFER_PORT = 4243
-"""The TCP port for other nodes. A free port is used instead if it is taken, as with several nodes on one machine."""
+"""The TCP port on which the transfer process accepts connections from other nodes. If the port is taken, for example
+because several nodes run on one host, any free port is used instead.
+"""
 PORT_RELEASE_TIMEOUT_S = 3.0
 """Seconds to wait for the previous daemon's transfer process to release the port."""
 PORT_POLL_INTERVAL_S = 0.1
@@ -82,7 +84,9 @@ class _PendingRequest:
 
 
 class TransferProcess:
-    """Implements `TransferService` with a child process, which lives only while `run` does. Any task may send requests."""
+    """A `TransferService` that is backed by a child process. The child process exists only while `run` is running. Any
+    task may send requests.
+    """
 
     def __init__(self, engine_socket: str, directory: Path, port: int = DEFAULT_TRANSFER_PORT) -> None:
         self._engine_socket = engine_socket
@@ -94,10 +98,12 @@ class TransferProcess:
         self._pending: dict[int, _PendingRequest] = {}
         self._config: ConfigFrame | None = None
         self._removed_nodes: tuple[str, ...] | None = None
-        """The IDs of the nodes to refuse. None until they are read from the disk or sent by the leader."""
+        """The IDs of the removed nodes, whose connections must be refused. None until the IDs are read from disk or
+        received from the leader.
+        """
         self._wake_requested: trio.Event | None = None
-        """The event that starts the next transfer process when set. It exists from when a process exits for lack of
-        work until its successor accepts requests, and is None otherwise.
+        """An event that is set to restart the transfer process after an idle exit. The event exists from the idle exit
+        until the new process accepts requests, and is None at all other times.
         """
         self._awake = trio.Event()
         self._inventory: ImageInventory | None = None
@@ -109,11 +115,13 @@ class TransferProcess:
         return self._wake_requested is not None
 
     def has_saved_state(self) -> bool:
-        """Return whether an earlier run left images to serve or containers to unpause."""
+        """Return whether an earlier transfer process left images to serve or containers to unpause."""
         return any(disk.is_file(f"{self._directory}/{name}") for name in (CATALOG_FILE, PAUSED_CONTAINERS_FILE))
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
-        """Run the process, restarting it after each sleep. Return if it dies. Cancellation ends the process."""
+        """Run the transfer process, and restart it on demand after each idle exit. Return if the process dies
+        unexpectedly. Canceling this call terminates the process.
+        """
         await self.set_credentials(credentials, cluster_id)
         listeners = await open_listeners(self._port)
         try:
@@ -126,7 +134,9 @@ class TransferProcess:
                 listener.socket.close()
 
     async def _run_process(self, started: trio.Event, listeners: Sequence[trio.SocketListener]) -> bool:
-        """Run the process once. Return True if it went to sleep, and False if it died."""
+        """Start the transfer process and wait for it to exit. Return True if it exited because it was idle, and False
+        if it died unexpectedly.
+        """
         ours, theirs = socket.socketpair()
         with theirs:
             command = (sys.executable, "-m", TRANSFER_PROCESS_MODULE, self._engine_socket, str(self._directory))
@@ -167,7 +177,9 @@ class TransferProcess:
             nursery.cancel_scope.cancel()
 
     async def _receive_frames(self, channel: DaemonChannel) -> bool:
-        """Deliver progress and results to their callers. Return True once the process may sleep, and False if it dies."""
+        """Deliver progress reports and results to the waiting callers. Return True once the transfer process is idle
+        and may exit, and False if it dies.
+        """
         async with aclosing(channel.receive_frames()) as frames:
             async for frame in frames:
                 match frame:
@@ -192,7 +204,9 @@ class TransferProcess:
         await self._send_config()
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
-        """Save and apply the list of nodes to refuse. A sleeping process gets it before it accepts its next connection."""
+        """Save and apply the list of nodes whose connections must be refused. If the transfer process is not running,
+        it receives the list when it restarts, before it accepts any connection.
+        """
         if tuple(node_ids) == self._removed_nodes:
             return
         self._removed_nodes = tuple(node_ids)
@@ -210,7 +224,9 @@ class TransferProcess:
             await self._send_frame(evolve(self._config, removed_nodes=self._removed_nodes))
 
     async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
-        """Send a request, waking the process if necessary. Return the result, or a `Failure`."""
+        """Send a request, starting the transfer process first if it has exited while idle. Return the result, or a
+        `Failure`.
+        """
         wants_inventory = isinstance(request, GetImageInventory)
         if self.is_asleep:
             inventory = self._inventory
@@ -249,7 +265,9 @@ class TransferProcess:
                 await self._awake.wait()
 
     async def _is_inventory_current(self, inventory: ImageInventory) -> bool:
-        """Return whether the engine still has every listed image, and its disk has not crossed the threshold for full."""
+        """Return whether a cached image inventory is still valid. It is valid if the engine still has every listed
+        image, and the disk's usage has not crossed the disk-full threshold in either direction.
+        """
         if is_disk_full(inventory.engine_directory) != inventory.is_disk_full:
             return False
         names = {make_pinned_name(f"{image.name}@{image.digest}") for image in inventory.images}

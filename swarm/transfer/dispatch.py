@@ -21,13 +21,13 @@ from swarm.transfer.volumes.migration import VolumeMigration
 from swarm.transfer.volumes.replication import VolumeReplication
 
 IDLE_TIMEOUT_S = 60.0
-"""Seconds after its last request at which the transfer process may exit, unless a component still holds state worth
-keeping.
+"""Seconds without a request after which the transfer process may exit. The process keeps running while any of its
+components still holds useful state.
 """
 
 
 class RequestDispatcher:
-    """Runs the daemon's requests, and tracks whether there were any recently."""
+    """Runs the daemon's requests in the transfer process, and tracks whether the process is idle."""
 
     def __init__(
         self,

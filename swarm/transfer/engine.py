@@ -1,4 +1,6 @@
-"""The Docker Engine API calls that image and volume transfers need. Descriptions are returned as the engine's own JSON."""
+"""The Docker Engine API calls that image and volume transfers need. Inspect and list calls return the engine's JSON
+unchanged.
+"""
 
 from __future__ import annotations
 
@@ -102,7 +104,9 @@ class LocalEngine:
         await self._call_engine("DELETE", f"/images/{quote(name)}?noprune=1", missing_ok=True)
 
     async def remove_image(self, name: str) -> bool:
-        """Remove a name, and the layers that no other image needs. Return False if a container needs the image."""
+        """Remove an image name, along with any layers that no other image needs. Return False if a container needs the
+        image.
+        """
         try:
             await self._call_engine("DELETE", f"/images/{quote(name)}", missing_ok=True)
         except EngineUnavailable:
@@ -117,7 +121,7 @@ class LocalEngine:
         return all(removed)
 
     async def resolve_digest(self, image: str, username: str, password: str) -> str:
-        """Return the digest that an image's registry has for its name."""
+        """Ask the image's registry for the digest that the image name currently refers to."""
         headers = (_build_auth_header(username=username, password=password),)
         return str(
             (await self._call_engine("GET", f"/distribution/{quote(image)}/json", headers))["Descriptor"]["digest"]
@@ -158,7 +162,9 @@ class LocalEngine:
         return "" if volume is None else _get_mountpoint(volume)
 
     async def list_volume_consumers(self, name: str, except_services: Collection[str] = ()) -> list[str]:
-        """Return the names of the running containers that mount a volume, except the tasks of the services with these IDs."""
+        """Return the names of the running containers that mount a volume. Containers of the services whose IDs are in
+        `except_services` are omitted.
+        """
         query = urlencode({"filters": json.dumps({"volume": [name]})})
         containers = await self._call_engine("GET", f"/containers/json?{query}")
         others = [one for one in containers if (one.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services]

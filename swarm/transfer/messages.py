@@ -44,7 +44,7 @@ class FailureKind(Enum):
     VOLUME_IN_USE = "volume-in-use"
     REPLICA_GONE = "replica-gone"
     UNKNOWN_TOKEN = "unknown-token"
-    """The source does not know the transfer token, usually because the leader's task has not reached it yet."""
+    """The source node does not know the transfer token, usually because it has not received the leader's send request yet."""
     PAUSE_TOO_LONG = "pause-too-long"
     """A replication round was abandoned, and a retry would pause the containers for too long again."""
 
@@ -58,7 +58,9 @@ class Failure:
 
     @classmethod
     def from_error(cls, kind: FailureKind, error: Exception) -> Failure:
-        """Describe an exception. The text is never empty, because an empty error in a report to the leader means success."""
+        """Create a failure from an exception. Its text is never empty, because the leader treats a report with an empty
+        error as a success.
+        """
         return cls(kind, str(error) or type(error).__name__)
 
 
@@ -134,7 +136,7 @@ class ImageRemoval:
 
 @frozen
 class GetImageInventory(TransferRequest[ImageInventory]):
-    """List the images that this node can serve. This request does not count as work, so it does not keep the process awake."""
+    """List the images that this node can serve. This request does not reset the idle timeout of the transfer process."""
 
 
 @frozen
@@ -151,11 +153,13 @@ class FetchImage(TransferRequest[ImageSummary]):
     image: str
     """The image reference, as `NAME@DIGEST`."""
     holders: tuple[str, ...]
-    """host:port of the nodes that have the image."""
+    """The addresses (host:port) of the nodes that have the image."""
     own_address: str
-    """host:port at which other nodes reach this one."""
+    """The address (host:port) at which other nodes reach this node."""
     assigns_name: bool = True
-    """Whether to tag the image as NAME. If not, it gets only its immutable `swarm.invalid/` name."""
+    """Whether to tag the image with the NAME part of `image`. If False, the image gets only its immutable
+    `swarm.invalid/` name.
+    """
 
 
 @frozen
@@ -221,16 +225,22 @@ class VolumeQuarantined:
 
 @frozen
 class SendVolume(TransferRequest[Done]):
-    """On the source of a move, serve a volume to the node that presents the transfer token. Returns at once."""
+    """Make the source node of a volume move serve the volume to the node that presents the transfer token. The request
+    returns immediately.
+    """
 
     volume: str
     token: str = field(repr=False)
     generation: Generation | None = None
-    """The generation whose primary the volume must be; None if the volume has no marker."""
+    """The expected generation of the volume: the source must hold that generation's primary directory. None if the
+    volume has no generation marker.
+    """
     successor: str = ""
-    """The token of the generation that the move will start; empty if the leader keeps no generations."""
+    """The token of the new generation that the move creates. Empty if the leader does not track generations."""
     services: tuple[str, ...] | None = None
-    """IDs of the services that the move stops. Any other container on the volume blocks the move. None skips the check."""
+    """The IDs of the services that the move stops. Any other container that uses the volume blocks the move. If None,
+    containers are not checked.
+    """
 
 
 @frozen
@@ -242,7 +252,7 @@ class ReceiveVolume(TransferRequest[Done]):
     volume: str
     token: str = field(repr=False)
     source: str
-    """host:port of the sending node."""
+    """The address (host:port) of the sending node."""
     is_final: bool = False
     """Whether the service has stopped, so that this pass completes the move."""
     generation: Generation | None = None
@@ -266,7 +276,9 @@ class SendSnapshot(TransferRequest[Done]):
     target: str
     """The ID of the receiving node."""
     generations: dict[str, Generation | None] = field(factory=dict)
-    """Maps each volume to the generation whose primary it must be. Empty if the leader keeps no generations."""
+    """The expected generation of each volume: the source must hold that generation's primary directory. Empty if the
+    leader does not track generations.
+    """
 
 
 @frozen
@@ -278,7 +290,7 @@ class ReceiveSnapshot(TransferRequest[ReplicaReceived]):
     volumes: tuple[str, ...]
     token: str = field(repr=False)
     source: str
-    """host:port of the sending node."""
+    """The address (host:port) of the sending node."""
     base: str = ""
     """The ID of the previous snapshot, whose unchanged files are reused; empty in the first round."""
     generations: dict[str, Generation | None] = field(factory=dict)
@@ -286,14 +298,16 @@ class ReceiveSnapshot(TransferRequest[ReplicaReceived]):
 
 @frozen
 class ActivateReplicas(TransferRequest[Done]):
-    """Make the replicas of one snapshot the live data of their volumes, as part of a failover."""
+    """Fail over to the replicas from one snapshot: each replica becomes the live data of its volume."""
 
     volumes: tuple[str, ...]
     snapshot: str
     date: str
-    """The date to use in the name of any displaced data, such as `2026-12-24`."""
+    """The date, such as `2026-12-24`, that is used to rename any existing data that the replicas replace."""
     successors: tuple[str, ...] = ()
-    """The tokens of the generations that the failover starts, one per volume. Empty if the leader keeps no generations."""
+    """The tokens of the new generations that the failover creates, one per volume. Empty if the leader does not track
+    generations.
+    """
 
 
 @frozen

@@ -51,15 +51,17 @@ from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX, VolumeMigrati
 from swarm.transfer.volumes.replication import REPLICATION_URL_PREFIX, VolumeReplication
 
 BLOB_TTL_S = 600.0
-"""Seconds after its last read at which a cached blob is deleted."""
+"""Seconds that a cached blob is kept after it was last read."""
 IDLE_CHECK_INTERVAL_S = 30.0
-"""The interval of the checks for idleness and for expired blobs."""
+"""Seconds between the checks of whether the process is idle and whether any cached blobs have expired."""
 LISTENERS_MAX = 8
 CANCELLED_FAILURE = Failure(FailureKind.TEMPORARY, "the request was cancelled")
 
 
 async def _run_with_progress(channel: ProcessChannel, dispatcher: RequestDispatcher, frame: RequestFrame) -> object:
-    """Run a request and return its outcome. All of its progress frames have been sent by then."""
+    """Run a request and return its result or failure. All of the request's progress frames are sent before this
+    function returns.
+    """
     queue, queued = trio.open_memory_channel[str](1)
 
     def on_progress(text: str) -> None:

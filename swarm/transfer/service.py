@@ -24,11 +24,13 @@ class TransferService(Protocol):
     """Transfers images and volume data between one node and the others."""
 
     def has_saved_state(self) -> bool:
-        """Return whether an earlier run left images to serve or containers to unpause, so that `run` is needed at once."""
+        """Return whether an earlier transfer process left images to serve or containers to unpause. If so, `run` must
+        be started immediately.
+        """
         ...
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
-        """Serve requests until cancelled, and set `started` once they are accepted. Return if the service dies."""
+        """Serve requests until canceled, or until the service dies. Set `started` once the service accepts requests."""
         ...
 
     async def set_credentials(self, credentials: Credentials, cluster_id: str) -> None:
@@ -36,7 +38,9 @@ class TransferService(Protocol):
         ...
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
-        """Reject exactly these nodes from now on, even after a restart, and close their open connections."""
+        """Replace the list of nodes whose connections are refused, and close their open connections. The list persists
+        across restarts.
+        """
         ...
 
     async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:

@@ -17,7 +17,9 @@ NODE_REMOVED_MESSAGE = (
     "this node was removed from the cluster; `swarm leave --force` stops its tasks and erases its state, then it can join "
     "again with a token"
 )
-"""The error that `swarm status` shows on a removed node. It names no wire message, because all of them are rejected."""
+"""The error that `swarm status` shows on a removed node. The text does not mention a specific request, because all
+requests from such a node are rejected.
+"""
 
 LOCAL_ONLY_MESSAGE = "this command applies to a single node and must be run on that node"
 CERTIFICATE_REPLACED_MESSAGE = (

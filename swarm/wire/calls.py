@@ -43,7 +43,9 @@ class AnyLink(Protocol):
         ...
 
     def handle_lane_request(self, lane: str) -> None:
-        """Handle the peer's request for a lane, which only the dialing side can open."""
+        """Handle the peer's request to open a lane (an additional connection of the link). Only the side that dialed
+        the link can open lanes.
+        """
         ...
 
 
@@ -88,7 +90,7 @@ class PendingCall:
 
 
 class PendingReply(PendingCall):
-    """An outgoing ask or tell whose task is parked until the reply arrives."""
+    """An outgoing `ask` or `tell` call. The calling task is suspended until the reply arrives."""
 
     __slots__ = ("_task",)
 
@@ -138,7 +140,7 @@ class IncomingCall:
         if open_frame.time_left_s is not None:
             self.deadline = trio.current_time() + open_frame.time_left_s
         self.done = number == 0
-        """Whether the call has finished. An offer gets no reply, so it is finished from the start."""
+        """Whether the call has finished. A call made with `offer` gets no reply, so it counts as finished from the start."""
         self._callbacks: list[Callable[[], object]] = []
         self._credit: trio.Event | None = None
         """The event that wakes all waiting senders when credit arrives. An actor may feed one stream from several tasks."""

@@ -1,5 +1,5 @@
-"""The blocking client that the CLI uses to call its daemon over the Unix socket, with the same frames and multiplexer
-as a link.
+"""The blocking client that the CLI uses to call its daemon over the Unix socket. It uses the same frames and
+multiplexer as a link between nodes.
 
 It uses one connection, one thread and no trio. It raises the same `SwarmError`s that an actor would get, and `NoDaemon`
 when no daemon is listening on the socket.

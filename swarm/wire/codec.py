@@ -28,11 +28,14 @@ from swarm.wire.registry import WireMessage, find_declaration_by_class
 from swarm.wire.registry import list_declarations as all_declared
 
 NODE_BODY_CONTAINERS_MAX = 65_536
-"""The maximum number of lists and maps in a body from a worker. A report of 1,000 tasks with five ports each has 8,000."""
+"""The maximum number of lists and maps in a message body from a worker. For comparison, a report of 1,000 tasks with
+five ports each contains 8,000 lists and maps.
+"""
 REQUEST_WEIGHT_MAX = 130_000
-"""The limit on a request's list and map entries, plus `WEIGHT_PER_LIST_OR_MAP` per list or map: about 50 ms of decoding.
+"""The maximum weight of a request, which corresponds to about 50 ms of decoding.
 
-The largest service that `model/rules/limits.py` allows is below this limit.
+The weight is the number of list and map entries, plus `WEIGHT_PER_LIST_OR_MAP` for each list or map. The largest
+service that `model/rules/limits.py` allows is below this limit.
 """
 WEIGHT_PER_LIST_OR_MAP = 2
 _pack = ReusablePacker()

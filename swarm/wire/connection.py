@@ -78,7 +78,9 @@ class Connection:
         await self._space_waiters.park()
 
     def offer(self, tag: str, body: bytes, *, prompt: bool) -> None:
-        """Queue an offer, and send it immediately if `prompt` is set. Raises UNAVAILABLE."""
+        """Queue a one-way message that needs no acknowledgment, and send it immediately if `prompt` is set. Raises
+        UNAVAILABLE.
+        """
         try:
             self.mux.open(OFFER, tag, body)
         except MuxClosed:
@@ -105,7 +107,7 @@ class Connection:
         return number
 
     async def call_and_wait(self, kind: int, tag: str, body: bytes, **options: Any) -> bytes:
-        """Send an ask or a tell and wait for its reply. Canceling the wait cancels the call on the peer."""
+        """Send an `ask` or `tell` call and wait for its reply. Canceling the wait cancels the call on the peer."""
         waiter = PendingReply(trio.lowlevel.current_task())
         number = self.call(waiter, kind, tag, body, **options)
 
@@ -134,7 +136,9 @@ class Connection:
         self.kick()
 
     def kick(self) -> None:
-        """Schedule the outbox to be sent at the end of the current step or, outside a step, by the writer."""
+        """Schedule the sending of the outbox. Inside a `step` block, the outbox is sent when the step ends; otherwise
+        the writer task sends it.
+        """
         if self.mux.is_overflowing and not self.mux.over:
             self.end("the peer is not reading the replies to its requests")
         if self._writer is None or self._flush_scheduled or not (self.mux.has_output or self.mux.over):
@@ -149,7 +153,7 @@ class Connection:
         self.flush()
 
     def wake_task(self) -> None:
-        """Hand the sending over to the writer, because the step took too long."""
+        """Wake the writer task to send the outbox, because the current event loop step has used up its time budget."""
         self._flush_scheduled = False
         self._wake_writer()
 

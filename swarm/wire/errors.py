@@ -21,8 +21,8 @@ def error_from_wire(code: str, text: str, details: dict[str, str]) -> SwarmError
 
 
 def to_peer_error(error: SwarmError, *, was_started: bool = False) -> SwarmError:
-    """Convert an error for sending to a peer. Peers know about nodes but not actors, so a stopped actor is reported as
-    a stopping node.
+    """Convert an error into the form that is sent to a peer. Peers do not know about this node's actors, so an error
+    about a stopped actor becomes an error saying that the node is stopping.
 
     `was_started` means that the actor had started handling the call, so the outcome is unknown.
     """

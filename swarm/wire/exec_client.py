@@ -32,11 +32,13 @@ class ExecClient(LocalClient):
         self._call = 0
         self._session = ""
         self._input = 0
-        """The call number of the daemon's subscription to the input, or 0 until it subscribes."""
+        """The call number of the stream over which the daemon reads the session's input, or 0 until the daemon has
+        subscribed.
+        """
         self.output: deque[ExecOutput] = deque()
         """The output items that have arrived but have not been consumed yet."""
         self.has_begun = False
-        """Whether the process has started, which the first output item signals."""
+        """Whether the exec process has started. The first output item signals the start."""
         self.has_ended = False
 
     def start(self, name_or_id: str, operation: ExecOperation, inbox: str = "") -> None:
@@ -79,7 +81,7 @@ class ExecClient(LocalClient):
         return self.pop_output() if self.output else None
 
     def pop_output(self) -> ExecOutput:
-        """Remove and return the first item of `output`, which grants the daemon credit for another."""
+        """Remove and return the first item of `output`, and grant the daemon credit to send one more item."""
         item = self.output.popleft()
         self._mux.mark_consumed(self._call, len(item.data))
         self._flush_outbox()

@@ -27,10 +27,12 @@ from swarm.wire.mux.frames import MESSAGE_BYTES_MAX
 LENGTH_PREFIX_BYTES = 4
 LOCAL_SOCKET_DESCRIPTION = "the local socket"
 LOCAL_SOCKET_USER_PREFIX = "the local socket of "
-"""The prefix of a user name in a remote address. It appears in the service history."""
+"""The text that precedes the login name in the remote address of a local client. The address appears in the service
+history.
+"""
 LISTEN_BACKLOG = 4096
-"""The listen backlog. The kernel caps it at `net.core.somaxconn`, which is what Docker's socket uses. Clients that
-connect without blocking, as Go clients do, are rejected when the backlog is full.
+"""The listen backlog of the Unix socket. The kernel caps the value at `net.core.somaxconn`, which is also the backlog
+of Docker's socket. Clients that connect without blocking, as Go clients do, are rejected when the backlog is full.
 """
 RECEIVE_BUFFER_BYTES = 64 * 1024
 SOCKET_CHECK_INTERVAL_S = 5.0
@@ -54,7 +56,7 @@ class LocalTransport:
 
     @property
     def remote_address(self) -> str:
-        """A description of the socket that names the connected user, unless that user is root."""
+        """A description of the local socket. It includes the login name of the connected user, unless that user is root."""
         return f"{LOCAL_SOCKET_USER_PREFIX}{self._user}" if self._user else LOCAL_SOCKET_DESCRIPTION
 
     async def send(self, data: bytes) -> None:
@@ -89,8 +91,8 @@ class LocalTransport:
 
 
 def find_peer_login_name(connection: trio.socket.SocketType) -> str:
-    """Return the login name of the process at the other end of a Unix socket, or an empty string for root or if it is
-    unknown.
+    """Return the login name of the process at the other end of a Unix socket. Return an empty string if the user is
+    root or is unknown.
     """
     if not hasattr(socket, "SO_PEERCRED"):  # the client's relay also runs on systems other than Linux
         return ""

@@ -31,7 +31,9 @@ _LineHash: TypeAlias = int
 RETRYABLE_ERROR_CODES = frozenset(
     {ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED, ErrorCode.TIMEOUT}
 )
-"""The errors after which the logs can be requested again: the leader changed, or a daemon restarted."""
+"""The error codes after which the logs can be requested again. They indicate that the leader changed or that a daemon
+restarted.
+"""
 
 
 def filter_lines(data: bytes, text: str) -> bytes | None:
@@ -54,9 +56,11 @@ class ShownLogLines:
     again: Counter[_LineHash] = field(factory=Counter)
     """The number of times each line must still be skipped, by line hash, because it was shown before the stream resumed."""
     begun: dict[_OutputKey, Instant] = field(factory=dict)
-    """The time of the first line shown from each task's stream. Lines omitted by a tail limit are at least that old."""
+    """The timestamp of the first line that was shown from each task's output stream. Any lines that a tail limit
+    omitted have this timestamp or an earlier one.
+    """
     since: Instant = Instant(inf)
-    """The time from which the logs were last requested again."""
+    """The start time of the most recent request to resume the logs."""
 
     def filter_unseen(self, line: TaskLogLine) -> TaskLogLine | None:
         """Return the lines that have not been shown yet and mark them as shown. Return None if there are none."""
@@ -78,8 +82,8 @@ class ShownLogLines:
         return line
 
     def prepare_resume(self) -> Instant:
-        """Prepare to request the logs again, and return the time to resume from, which is never before the oldest
-        remembered line.
+        """Prepare to resume the logs after an interruption, and return the time to resume from. That time is never
+        earlier than the oldest remembered line.
         """
         times = [at for at, _ in self.lines]
         self.since = Instant(max(max(times) - RESUME_OVERLAP_S, min(times)))
@@ -108,7 +112,9 @@ class LineAssembler:
     held: dict[_OutputKey, list[LogItem]] = field(factory=dict)
 
     def assemble(self, item: LogItem) -> Iterator[LogItem]:
-        """Yield the item, joined with the earlier pieces of its first line. Yield nothing while more pieces are expected."""
+        """Reassemble a long log line that arrives in fragments. Yield the item with any buffered fragments prepended to
+        its first line, or yield nothing while more fragments are expected.
+        """
         line = item.line
         if line is None or (line.ending is not LineEnd.PIECE and not self.held):
             yield item

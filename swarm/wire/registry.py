@@ -1,4 +1,5 @@
-"""The registry of wire messages: each tag with its receiving actor, where that actor runs, and the roles that may send it.
+"""The registry of wire messages. For each message tag, it records the receiving actor, the node on which that actor
+runs, and the roles that may send the message.
 
 A message class that is not declared here cannot be encoded for a peer. A declaration without roles fails at import
 time.
@@ -30,10 +31,10 @@ class At(StrEnum):
     NODE = "node"
     """The actor runs on the node that receives the message."""
     MANAGER = "manager"
-    """The actor runs on every manager, and the one that receives the message replies."""
+    """The actor runs on every manager. Whichever manager receives the message replies to it."""
     LEADER = "leader"
-    """The actor runs on the leader. Other managers forward the message, for at most one hop, unless it allows a `stale`
-    reply.
+    """The actor runs on the leader. Another manager forwards the message to the leader, over at most one hop, unless
+    the message allows a `stale` reply.
     """
 
 
@@ -63,10 +64,14 @@ class WireMessage:
     may_be_stale: bool = False
     """Whether the message has a `stale` field. If that field is true, the receiving manager replies from its own state."""
     prompt: bool = False
-    """Whether an offer of this message is sent immediately, in the same turn. Set for senders that do their own batching."""
+    """Whether `offer` sends this message immediately, within the sender's turn. Set this for messages whose senders do
+    their own batching.
+    """
 
     from_nodes: bool = False
-    """Whether peers other than managers and their operators may send the message, in which case its size limit is lower."""
+    """Whether the message may come from less trusted peers, meaning any peer other than a manager or its operators. If
+    so, a lower size limit applies to the message.
+    """
     by_nodes: bool = False
     """Whether workers reply to the message, in which case the reply's size limit is lower."""
 
@@ -170,10 +175,12 @@ def list_declarations() -> list[WireMessage]:
 ANYONE = frozenset(PeerRole)
 NODES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
 USERS = frozenset({PeerRole.PERSON})
-"""The role of users outside the cluster. They may also send operator messages, as far as
-`actors/control/user_permissions.py` allows.
+"""The role of remote users, who connect from outside the cluster. They may also send operator messages, subject to the
+permissions in `actors/control/user_permissions.py`.
 """
 MANAGERS = frozenset({PeerRole.MANAGER})
 OPERATORS = frozenset({PeerRole.MANAGER, PeerRole.LOCAL})
-"""The roles of local socket clients, including when their manager forwards their calls to the leader."""
+"""The roles under which an operator's calls arrive: LOCAL for a client of the local socket, and MANAGER when a manager
+forwards such a call to the leader.
+"""
 LOCAL_ONLY = frozenset({PeerRole.LOCAL})

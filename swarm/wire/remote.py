@@ -1,4 +1,4 @@
-"""References to actors at the other end of a link. The four calls of `Ref` mean the same as for a local actor.
+"""References to actors at the other end of a link. `offer`, `tell`, `ask` and `stream` behave as they do for a local actor.
 
 The remaining timeout and the chain of callers travel with each call, and canceling a caller cancels the remote job. As
 with a local actor, a tell waits until the remote mailbox has accepted the message.
@@ -28,11 +28,13 @@ LIVENESS_CHECK_INTERVAL_S = 3.5
 check that finds the connection silent.
 """
 SILENT_CHECKS_MAX = 3
-"""The number of consecutive silent checks after which the peer is considered unresponsive. This gives an overloaded
-peer 7 s to reply.
+"""The number of consecutive liveness checks without any data from the peer after which the peer is considered
+unresponsive. This gives an overloaded peer 7 s to reply.
 """
 LOCAL_STALL_THRESHOLD_S = 1.0
-"""Seconds by which a check must be late to conclude that this process was stalled, not the peer."""
+"""The delay, in seconds, that indicates a local stall. If a liveness check runs this much later than scheduled, the
+silence is blamed on this process and not on the peer.
+"""
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -71,7 +73,7 @@ def get_declaration_for_actor(actor: str, message: object) -> WireMessage:
 class RemoteRef:
     """A reference to a named actor on the peer. Its calls raise UNAVAILABLE once the link has closed.
 
-    A manager may specify a `caller` on whose behalf it asks and subscribes.
+    A manager may specify a `caller`, in which case `ask` and `stream` calls are made on behalf of that caller.
     """
 
     __slots__ = ("_caller", "link", "name")
@@ -200,8 +202,8 @@ class RemoteInlet(Generic[T]):
         """Return the next item of a stream that may be idle for hours. Raises UNAVAILABLE if the peer does not reply to
         a ping.
 
-        The link itself checks workers only once a minute (`routing/link.py`). Checking more often only here keeps
-        workers without an open stream free of the extra pings.
+        The link itself pings workers only once a minute (`routing/link.py`). The more frequent pings are sent from here
+        so that they reach only the workers that have an open stream.
         """
         pipe, connection = self._inflow.pipe, self._connection
         heard, silent = connection.heard, 0

@@ -39,10 +39,10 @@ async def issue_certificate(
     serial: bytes,
     post_to_ca: ExternalCaPost,
 ) -> bytes:
-    """Issue a PEM certificate for the CSR's key, followed by the cross-signed certificate that peers need during a root
-    rotation.
+    """Issue a PEM certificate for the CSR's key. During a root rotation, the cross-signed root certificate that peers
+    need is appended.
 
-    Raises `CertificateError`, or UNAVAILABLE if no external CA signs it.
+    Raises `CertificateError`, or UNAVAILABLE if no external CA signs the certificate.
     """
     link = b"" if cluster.rotation is None else cluster.rotation.cross_certificate
     if not cluster.active_signers:
@@ -85,7 +85,7 @@ async def try_external_cas(
     parse_response: Callable[[bytes], T],
     post_to_ca: ExternalCaPost,
 ) -> T:
-    """Try each external CA in turn, and return the first response that `parse_response` accepts, in parsed form.
+    """Try each external CA in turn until `parse_response` accepts a response, and return the parsed response.
 
     Raises UNAVAILABLE with the error from each CA if all of them fail.
     """

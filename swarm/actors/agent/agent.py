@@ -116,7 +116,9 @@ class Agent(TaskAccessHandlers):
         self._sessions: SessionLoop | None = None
         self._session: SessionUp | None = None
         self._session_number = 0
-        """The number of the session whose items are accepted, or 0 if there is none."""
+        """The number of the current dispatcher session, or 0 if there is none. Stream items from any other session are
+        ignored.
+        """
         self._sequence: int | None = None
         """The sequence number of the last assignments received in this session."""
         self._swept = False
@@ -134,8 +136,8 @@ class Agent(TaskAccessHandlers):
         self.job(self._run_task_scope, name="tasks")
 
     async def on_stop(self) -> None:
-        """Notify the dispatcher and close the task store. The supervisors and the reporter, which write to it, have
-        already stopped.
+        """Notify the dispatcher that the agent is stopping, and close the task store. The store's writers, the
+        supervisors and the reporter, have already stopped.
         """
         if self._session is not None:
             with suppress(SwarmError):  # If the notice is lost, the dispatcher just marks the node as down sooner.
@@ -194,7 +196,9 @@ class Agent(TaskAccessHandlers):
     # --- the session -----------------------------------------------------------------------------------------------
     @handles(SessionUp)
     def handle_session_up(self, message: SessionUp, turn: Turn[None]) -> None:
-        """Record the new session. Status reporting starts once its first full set of assignments arrives."""
+        """Record the new session. Status reporting starts once the session delivers the complete list of this node's
+        assignments.
+        """
         self._set_session(message)
         self._session_number, self._sequence = message.number, None
         self._waiting = self._refused = ""
@@ -275,7 +279,7 @@ class Agent(TaskAccessHandlers):
             self.job(self._enable_tunnel_reconciliation)
 
     async def _enable_tunnel_reconciliation(self) -> None:
-        """Let the tunnels be reconciled once the networks and the routing mesh know all nodes again."""
+        """Enable tunnel reconciliation once the network and routing mesh components have the complete list of nodes again."""
         await self._networks.catch_up()
         await self._mesh.catch_up()
         self._config.underlay.mark_complete()
@@ -309,8 +313,8 @@ class Agent(TaskAccessHandlers):
             self._describer.set_accepts_tasks(True)
 
     def _discard_leftovers(self, keeper: Executor | TaskFileManager, task_ids: frozenset[TaskId]) -> None:
-        """Remove the resources of unknown tasks, and of tasks that the managers already considered finished when this
-        node first received them.
+        """Remove leftover task resources. Leftovers belong either to unknown tasks or to tasks that were already marked
+        finished when the managers sent them to this node.
         """
         owned = {id for id, known in self._tasks.known.items() if not known.was_over}
         for id in sorted(task_ids - owned):
@@ -351,8 +355,8 @@ class Agent(TaskAccessHandlers):
 
     @handles(RuntimeFailed)
     def handle_runtime_failed(self, message: RuntimeFailed, turn: Turn[None]) -> None:
-        """Check soon whether the runtime still responds. If it is down, its tasks are gone too, and the managers need
-        to know.
+        """Schedule an early check of whether the runtime still responds. If the runtime is down, its tasks are gone
+        too, and the managers must be notified.
         """
         self._describer.request_runtime_check()
 
@@ -383,8 +387,8 @@ class Agent(TaskAccessHandlers):
 
     @handles(StayInCluster)
     def handle_stay_in_cluster(self, message: StayInCluster, turn: Turn[None]) -> None:
-        """Resume accepting assignments. Any that arrived during the leave were ignored, so start a new session to fetch
-        the full set.
+        """Resume accepting assignments after a failed attempt to leave the cluster. Assignments that arrived during the
+        attempt were ignored, so start a new session to fetch all assignments again.
         """
         if self._leaving:
             self._leaving.clear()
@@ -406,8 +410,8 @@ class Agent(TaskAccessHandlers):
 
     @handles(CheckLeave)
     def check_leave(self, request: CheckLeave, turn: Turn[tuple[str, ...]]) -> None:
-        """Ask the dispatcher for warnings about leaving, since only the managers know about idle volumes and their
-        replicas.
+        """Ask the dispatcher for any warnings to show before this node leaves the cluster. Only the managers know about
+        idle volumes and their replicas.
         """
         session = self._session
         if session is None:

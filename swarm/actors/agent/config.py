@@ -44,7 +44,7 @@ class AgentConfig:
     volumes: Callable[[Callable[[], None]], CsiMounter] | None = None
     """A factory for the object that manages CSI volumes. Its argument is the callback to run when a CSI plugin changes."""
     start_gate: StartGate | None = None
-    """The gate that admits tasks to their volumes before they start, or None on a node that cannot scan local volumes."""
+    """The gate that a task must pass before it starts using its volumes, or None on a node that cannot scan local volumes."""
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

@@ -55,8 +55,8 @@ class NodeDescriber:
         """An event that is set to trigger the next refresh immediately."""
 
     def set_accepts_tasks(self, accepts_tasks: bool) -> None:
-        """Set whether new tasks may be scheduled on this node. While they may not, the node reports no executors to the
-        managers.
+        """Set whether new tasks may be scheduled on this node. While `accepts_tasks` is false, the node reports no
+        executors to the managers.
         """
         if accepts_tasks is not self._accepts_tasks:
             self._accepts_tasks = accepts_tasks
@@ -112,7 +112,9 @@ class NodeDescriber:
 
     @property
     def refresh_interval_s(self) -> float:
-        """The current number of seconds between refreshes, unless one is requested earlier."""
+        """The current interval between refreshes of the node description, in seconds. An explicit request can trigger a
+        refresh sooner.
+        """
         if not self._unresponsive:
             return DESCRIPTION_REFRESH_INTERVAL_S
         # Waiting as long as the time since the first refresh doubles the interval for executors that have never responded.
@@ -136,7 +138,9 @@ class NodeDescriber:
 
 
 def limit_csi_descriptions(description: NodeDescription) -> NodeDescription:
-    """Report the largest CSI plugins as faulty, without their details, until the others fit into `CSI_DESCRIPTIONS_BYTES_MAX`."""
+    """Shrink the CSI plugin reports in a node description to fit into `CSI_DESCRIPTIONS_BYTES_MAX`. The plugins with
+    the largest reports are marked as faulty, and their details are dropped.
+    """
     sizes = {driver.name: len(dumps(driver, CsiPluginDescription)) for driver in description.drivers}
     excess = sum(sizes.values()) - CSI_DESCRIPTIONS_BYTES_MAX
     if excess <= 0:

@@ -52,9 +52,13 @@ WEIGHT_SMOOTHING_FACTOR = 0.5
 WEIGHT_FLOOR = 0.001
 """A small amount added to every weight, so that even the worst manager is picked occasionally."""
 FORMER_MANAGER_WEIGHT = WEIGHT_FLOOR / 10
-"""The selection weight of a former manager's address. It is comparatively small even when no current manager responds."""
+"""The selection weight of a former manager's address. It stays small relative to the current managers' weights, even
+when none of those managers responds.
+"""
 FORMER_MANAGERS_MAX = 16
-"""The maximum number of former manager addresses to keep, newest first. This is more than two full sets of seven managers."""
+"""The maximum number of former manager addresses to keep, newest first. The limit is enough for a cluster that has
+replaced all seven of its managers twice.
+"""
 LEADER_DETAIL_KEY = "leader"
 _FAILOVER_ERROR_CODES = frozenset(
     {ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED, ErrorCode.MAILBOX_FULL}
@@ -126,7 +130,9 @@ class ManagerPool:
     """The addresses of former managers, newest first."""
     _in_use: _RemoteManager | None = field(default=None, init=False)
     _leader: str = field(default="", init=False)
-    """The leader's address from a manager's redirect. It is tried first, once."""
+    """The leader's address, as given in a manager's redirect. The next connection attempt tries this address first;
+    later attempts do not prefer it.
+    """
     _skip_here: bool = field(default=False, init=False)
     """Whether the last session through the local manager failed."""
 
@@ -197,8 +203,8 @@ class ManagerPool:
         )
 
     def _drop_connection(self, reason: str) -> None:
-        """Stop using the current manager. A link between two managers stays open, because Raft and forwarded calls also
-        use it.
+        """Stop using the current manager. If this node is also a manager, the link stays open, because Raft and
+        forwarded calls use it too.
         """
         if self._in_use is not None:
             if self.router.me.role is not PeerRole.MANAGER:

@@ -118,7 +118,7 @@ class LeaseKeeper:
         )
 
     async def _enforce_lease(self, id: TaskId) -> None:
-        """Kill the task whenever it has no valid lease, until it is no longer held."""
+        """Kill the task whenever it has no valid lease. Keep checking until this node stops holding a lease for the task."""
         had_expired = False
         while (workload := self._held.get(id)) is not None:
             left_s = self._compute_remaining_s(workload)
@@ -133,7 +133,9 @@ class LeaseKeeper:
         self._watched.discard(id)
 
     async def _kill(self, workload: Workload, *, is_first_attempt: bool) -> None:
-        """Kill a task in both available ways, concurrently, since either may hang. Does nothing if it is not running."""
+        """Kill a task through both of the available kill mechanisms concurrently, since either mechanism may hang. Do
+        nothing if the task is not running.
+        """
         id, executor = workload.task_id, self._executors[workload.spec.task.runtime_kind]
 
         async def attempt(kill: Callable[[], Awaitable[None]]) -> None:
@@ -159,8 +161,8 @@ class LeaseKeeper:
         self._notify_change()
 
     async def _renew_leases(self) -> bool:
-        """Request one renewal for all leases, and return True if it was granted. The new lease period starts before the
-        request is sent.
+        """Renew all leases with a single request, and return True if the renewal was granted. The new lease period is
+        measured from just before the request is sent.
         """
         session = self.session
         if session is None:
@@ -177,8 +179,8 @@ class LeaseKeeper:
         return True
 
     async def _extend_lease(self, workload: Workload, expires_at: float) -> None:
-        """Extend one task's lease in its executor. The call has a timeout so that a hung runtime cannot cost other
-        tasks their leases.
+        """Extend one task's lease in its executor. The call has a timeout so that a hung runtime cannot make other
+        tasks' leases expire.
         """
         id, executor = workload.task_id, self._get_lease_support(workload)
         if id not in self._held:

@@ -49,8 +49,8 @@ class AgentStatus:
     manager: NodeId = NodeId("")
     """The manager through which the session is routed. It is not necessarily the leader."""
     refused: str = ""
-    """The error with which the managers permanently rejected this node because it was removed, or an empty string if
-    they have not done so since the last registration.
+    """The error that the managers returned when they permanently rejected this node as removed from the cluster. Empty
+    if there has been no such rejection since the last registration.
     """
     notes: tuple[str, ...] = ()
     """Notes that explain what this node currently cannot run, and why."""
@@ -68,7 +68,9 @@ class RemoveAllTasks(Request[None]):
 
 @frozen
 class StayInCluster(Message):
-    """A notification that leaving failed, so the agent must accept assignments again, starting with a full set."""
+    """A notification that the node failed to leave the cluster. The agent must accept assignments again, starting with
+    a complete list of them.
+    """
 
 
 @frozen
@@ -78,8 +80,8 @@ class CloneDetected(Message):
 
 @frozen
 class LeftRaft(Message):
-    """A notification that this node's local manager has stopped. The agent should try other managers at once, because
-    its recent sessions failed only for that reason.
+    """A notification that this node's local manager has stopped. The agent should try other managers immediately,
+    because the stopped manager was the only reason that its recent sessions failed.
     """
 
 

@@ -61,7 +61,9 @@ class ForgetTask(Message):
 
 @frozen
 class SessionBegan(Message):
-    """A notification to send reports to this dispatcher from now on, starting with every status that the managers lack."""
+    """A notification that a dispatcher session has started. The reporter sends its reports to this dispatcher from now
+    on, starting with every task status that the managers do not have yet.
+    """
 
     dispatcher: Ref
     session_id: str
@@ -107,7 +109,9 @@ class Reporter(Actor):
     """
 
     mailbox_capacity = 4096
-    """A capacity large enough for all of a node's tasks to change status at once without blocking their supervisors."""
+    """The mailbox capacity. It is large enough for all of a node's tasks to change status at once without blocking
+    their supervisors.
+    """
 
     def __init__(
         self,
@@ -131,11 +135,15 @@ class Reporter(Actor):
         self._working = False
         """Whether a flush or a backoff delay is in progress. Only one runs at a time."""
         self._due = False
-        """Whether there is something to send other than delayed intermediate states, which are then sent along with it."""
+        """Whether a task status must be sent without delay. Any delayed intermediate states are included in the same
+        report.
+        """
         self._delay_timer: trio.CancelScope | None = None
         self._failures = 0
         self._one_by_one = 0
-        """The number of reports still to be sent with a single status each, because the managers rejected a batch."""
+        """The number of upcoming reports that must contain only one task status each, because the managers rejected a
+        batch.
+        """
 
     async def on_start(self) -> None:
         """Resume the work of a crashed reporter, if there was one."""
@@ -180,7 +188,9 @@ class Reporter(Actor):
 
     @handles(SessionBegan)
     def handle_session_began(self, message: SessionBegan, turn: Turn[None]) -> None:
-        """Report the statuses that the managers lack. After a mere leader change, there are usually none."""
+        """Report the task statuses that the managers do not have yet. If only the leader has changed, there is usually
+        nothing to report.
+        """
         self._session = _Session(message.dispatcher, message.session_id)
         known = message.known
         self._unsent = {id: None for id, status in self.newest.items() if not _is_already_known(status, known.get(id))}
@@ -198,7 +208,7 @@ class Reporter(Actor):
         return dict(self.newest)
 
     def _finish_flush(self, result: _FlushResult) -> None:
-        """Apply the result of a flush job and start the next one, with a backoff delay after a failure."""
+        """Apply the result of a flush job and start the next flush. If the job failed, wait for a backoff delay first."""
         self._working = False
         for report in result.recorded:
             self._clear_pending_if_latest(self._unrecorded, report)

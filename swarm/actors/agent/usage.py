@@ -60,7 +60,9 @@ class UsageCollector:
         self._wanted: tuple[UsageSamplingTarget, ...] = ()
         self._changed = trio.Event()
         self._previous: dict[TaskId, tuple[TaskResourceUsage, float]] = {}
-        """Each task's previous measurement, with the CPU cores computed from it."""
+        """Each task's previous resource usage measurement, paired with the number of CPU cores in use that was computed
+        from it.
+        """
 
     def set_metrics(self, targets: tuple[UsageSamplingTarget, ...]) -> None:
         """Set the services and metrics to measure from now on."""
@@ -178,8 +180,8 @@ async def _measure_consumption(
 
 
 def parse_metric_value(text: str) -> float:
-    """Parse the last word of a command's output or an HTTP response as a non-negative number. Raise `ValueError` if it
-    is not one.
+    """Parse the last word of a command's output or an HTTP response as a non-negative number. Raise `ValueError` if the
+    word is not such a number.
     """
     value = float(text.split()[-1]) if text.split() else float("nan")
     if not isfinite(value) or value < 0:
@@ -188,7 +190,8 @@ def parse_metric_value(text: str) -> float:
 
 
 def get_task_address(runtime: RuntimeSpec, published_at: str) -> str:
-    """Return the address that `localhost` stands for in a task's metric URL, or an empty string if it is the node itself.
+    """Return the address that `localhost` stands for in a task's metric URL, or an empty string if `localhost` means
+    the node itself.
 
     Raise `ExecutorError` if the node cannot reach the task.
     """

@@ -92,8 +92,8 @@ def prepare_service_spec(
 
 
 def find_user(view: StoreView, author: str) -> User:
-    """Return the user that a revision's `author` string refers to. An operator on a node counts as an admin, and a
-    removed user as a viewer.
+    """Return the user that a revision's `author` string refers to. An operator who is logged in on a node is treated as
+    an admin. A user who has been removed is treated as a viewer.
     """
     if not author.startswith(USER_PREFIX):
         return User(author, UserRole.ADMIN)
@@ -104,8 +104,8 @@ def find_user(view: StoreView, author: str) -> User:
 def prepare_requested_spec(
     view: StoreView, author: str, request: api.CreateService | api.UpdateService, current_service: Service | None = None
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Prepare the request's spec with `prepare_service_spec`, after restoring the parts of `current_service` hidden
-    from the author.
+    """Prepare the request's service spec with `prepare_service_spec`. First restore any parts of `current_service` that
+    were hidden from the request's author.
     """
     restored = asked = request.spec
     if current_service is not None:

@@ -36,7 +36,9 @@ WORKER_RECORDS_BURST: Final = 3 * BATCH_RECORDS_MAX
 WORKER_RECORDS_PER_S: Final = 5.0
 """The number of audit records per second that the leader accepts from one worker."""
 WORKER_OBJECTS_MAX: Final = 1
-"""The maximum number of objects in a worker's record. Its requests concern one task, container or image."""
+"""The maximum number of objects in an audit record from a worker. Each request that a worker handles concerns a single
+task, container or image.
+"""
 RECORD_COUNT_FIELD_MAX: Final = 2**31
 RECORD_BACKDATE_MAX_S: Final = 7 * 86400.0
 """The maximum number of seconds by which a worker may backdate an audit record. A worker submits records late if it was
@@ -82,10 +84,11 @@ class AuditApi(OperatorApiActor):
             log.info("audit: %s", format_record(record))
 
     async def _wait_for_pending_entries(self) -> None:
-        """Wait until the entries that are in the Raft log now are committed. Raises UNAVAILABLE if that takes too long.
+        """Wait until all entries that are currently in the Raft log are committed. Raise UNAVAILABLE if that takes too
+        long.
 
-        An earlier attempt may be among them, for example while a disk is full. The store does not show it yet, so the
-        retry would propose the same records again.
+        The uncommitted entries may include an earlier attempt to write the same audit records, for example while a disk
+        is full. The store does not show that attempt yet, so a retry that did not wait would propose the records twice.
         """
         last_index = (await self._fetch_raft_status()).last_index
         with trio.move_on_after(PENDING_ENTRIES_TIMEOUT_S):

@@ -68,7 +68,7 @@ class NodesApi(OperatorApiActor):
 
     @handles(api.RemoveNode)
     def remove_node(self, request: api.RemoveNode, turn: Turn[Node]) -> None:
-        """Remove a node. A lost manager is removed only if the other managers keep their quorum."""
+        """Remove a node. An unreachable manager is removed only if the other managers keep their quorum."""
 
         async def decide(view: StoreView) -> tuple[Transaction, Node]:
             node = find_node(view, request.who)
@@ -96,7 +96,7 @@ class NodesApi(OperatorApiActor):
 
     @handles(api.RotateTunnelKeys)
     def rotate_tunnel_keys(self, request: api.RotateTunnelKeys, turn: Turn[tuple[Node, ...]]) -> None:
-        """Make nodes generate new WireGuard keys. They are notified through their sessions."""
+        """Make the given nodes generate new WireGuard keys. The nodes are notified through their dispatcher sessions."""
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[tuple[Node, ...]]]:
             changed = node_requests.request_new_tunnel_keys(view, request.names)
@@ -105,7 +105,8 @@ class NodesApi(OperatorApiActor):
         self._serve_write(turn, decide)
 
     async def _check_demotion(self, id: NodeId) -> None:
-        """Raise PRECONDITION, with the manager counts, if the other managers would lose their quorum.
+        """Raise PRECONDITION if demoting the node would leave the other managers without a quorum. The error includes
+        the manager counts.
 
         The check passes for a node that is not a Raft member.
         """

@@ -55,8 +55,8 @@ ReplyBuilder = Callable[[StoreView], R]
 
 
 class OperatorApiActor(Actor):
-    """The base class of actors that handle operator requests. It changes the store and reaches other actors only by
-    message.
+    """The base class of actors that handle operator requests. These actors change the store and communicate with other
+    actors only by sending messages.
     """
 
     def __init__(self, manager: ManagerContext) -> None:
@@ -93,11 +93,13 @@ class OperatorApiActor(Actor):
     def _write_then_read(
         self, turn: Turn[R], decide: Callable[[StoreView], Transaction], build_reply: ReplyBuilder[R]
     ) -> None:
-        """Perform a write whose reply is computed from the resulting view alone."""
+        """Commit a write, then compute the reply solely from the store view that includes the write."""
         self._serve_write(turn, lambda view: (decide(view), build_reply))
 
     def _write_and_return(self, turn: Turn[R], decide: Callable[[StoreView], tuple[R, Transaction]]) -> None:
-        """Perform a write whose reply is returned by `decide` itself, such as the list of removed objects."""
+        """Commit the transaction that `decide` returns, and reply with the value that `decide` returns alongside it,
+        such as a list of removed objects.
+        """
 
         def decide_with_reply(view: StoreView) -> tuple[Transaction, ReplyBuilder[R]]:
             answer, group = decide(view)
@@ -108,11 +110,11 @@ class OperatorApiActor(Actor):
     async def _commit_with_retry(
         self, decide: Callable[[StoreView], Awaitable[tuple[Transaction, T]]], author: NodeId | None
     ) -> T:
-        """Commit the transaction that `decide` builds from the latest view, retrying on conflict. Return `decide`'s
-        other result.
+        """Commit the transaction that `decide` builds from the latest view, retrying on conflict. Return the value that
+        `decide` returns alongside the transaction.
 
         `author` identifies the operator, or is None for a node's own report. On a retry, `decide` sees the winning
-        change and raises a suitable error if the client's version is stale or the resource it wants was taken.
+        change and raises a suitable error if the client's version is stale or the requested resource was taken.
 
         An empty transaction is not committed. The state may change while `decide` is waiting, which is safe because the
         store checks the version of each object in the transaction.
@@ -222,7 +224,9 @@ class OperatorApiActor(Actor):
         return self.job(run_guarded, name=function.__name__)
 
     async def on_stop(self) -> None:
-        """Wait for in-flight requests to finish. By now another manager is the leader and commits their changes."""
+        """Wait for in-flight requests to finish. When this actor stops, another manager has already become the leader
+        and commits the requests' changes.
+        """
         with trio.move_on_after(SHUTDOWN_GRACE_S):
             while self._in_flight:
                 await self._idle.wait()

@@ -1,9 +1,9 @@
 """Defines the permission rule for each message that a user may send. Pure.
 
-The router calls `authorize_message` before a user's message reaches an actor, on the manager that answers it. A message
-without a
-rule is for admins. The fields of a deployer's request go through the same allow-list as specs do.
-`plan/requests/authorization.py` checks the resulting revisions, and `user_replies.py` filters the reply.
+The router calls `authorize_message` before a user's message reaches an actor, on the manager that answers the message.
+Only admins may send a message that has no rule. The fields of a deployer's request are checked against the same
+allow-list as specs. `plan/requests/authorization.py` checks the resulting revisions, and `user_replies.py` filters the
+reply.
 """
 
 from __future__ import annotations
@@ -194,7 +194,9 @@ def _check_secret_read_access(view: StoreView, user: User, message: secrets.Insp
 
 
 def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
-    """Check exec permission against every running revision, since an old task may have more privileges."""
+    """Check that the user may run exec processes in the service. Every revision that still has running tasks is
+    checked, since an old task may have more privileges than the current spec.
+    """
     try:
         service = find_service(view, message.who)
     except SwarmError:

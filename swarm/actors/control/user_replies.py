@@ -103,9 +103,9 @@ def _filter_error(reader: ReplyRecipient, error: SwarmError) -> SwarmError:
 def _mark_unchanged_credentials(
     request: UpdateService, reply: ServiceWriteResult, filtered_reply: ServiceWriteResult
 ) -> ServiceWriteResult:
-    """Return the filtered dry-run reply, marked if the client sent the same registry credentials that are stored.
+    """Return the filtered dry-run reply, with a flag set if the client's registry credentials equal the stored credentials.
 
-    `stack deploy` cannot read the stored credentials, so it relies on this mark to detect that nothing changed.
+    `stack deploy` cannot read the stored credentials, so it relies on this flag to detect that nothing changed.
     """
     login = get_registry_auth(request.spec)
     if not login or login != get_registry_auth(reply.service.spec):
@@ -183,7 +183,9 @@ def _withhold_field(empty_value: Any, reader: ReplyRecipient, value: Any) -> Any
 
 
 def _make_empty_value(field: attrs.Attribute[Any], hint: Any) -> Any:
-    """Return the field's default, or the empty value of its type. Fields that are added later always have a default."""
+    """Return the field's default, or the empty value of its type if it has no default. Any field added in a later
+    release has a default.
+    """
     default: Any = field.default
     if default is attrs.NOTHING:
         return (get_origin(hint) or hint)()
@@ -193,9 +195,11 @@ def _make_empty_value(field: attrs.Attribute[Any], hint: Any) -> Any:
 def restore_hidden_fields(
     user: User, requested_spec: ServiceSpec, stored_spec: ServiceSpec, history: Iterable[ServiceSpec] = ()
 ) -> ServiceSpec:
-    """Return the spec of an update with the parts of `stored_spec` that `filter_reply` hides from its author.
+    """Return the requested spec of an update, after restoring the parts of `stored_spec` that `filter_reply` hides from
+    the update's author.
 
-    - The registry credentials are kept if `requested_spec` has their placeholder and the image stays in the same registry. Empty
+    - The registry credentials are kept if `requested_spec` has their placeholder and the image stays in the same
+      registry. Empty
       credentials remove them, and any others replace them.
     - Other stacks' secrets stay attached.
     - A mount keeps its hidden login if its options are unchanged. Otherwise this raises INVALID, because the changed

@@ -134,7 +134,8 @@ PUBLIC_EVENT_SUBJECTS = frozenset(
         EventSubject.VOLUME,
     }
 )
-"""The event subjects that every user can see. Secret events are visible to the owning stack, and all others only to admins.
+"""The event subjects that every user can see. Events about secrets are visible to the users of the owning stack. All
+remaining events are visible only to admins.
 """
 
 _SECRET_MENTION_PATTERN = re.compile(
@@ -144,20 +145,23 @@ _SECRET_MENTION_PATTERN = re.compile(
 )
 """Matches a secret's name in a message: `secret NAME`, `secret 'NAME'`, a flag or command in a hint, or a path."""
 _NON_NAME_WORDS = frozenset({"and", "driver", "is", "ls", "name", "needs", "of", "or", "that", "with"})
-"""Words that follow "secret" in messages without being a name."""
+"""Words that can follow "secret" in a message but are not the name of a secret."""
 _WORD_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?")
 _CREDENTIAL_KEY_REGEX = r"(?:pass(?:word|wd|phrase)?2?|secret|token|key)"
 _CREDENTIAL_OPTION_PATTERN = re.compile(rf"(?<![a-z])({_CREDENTIAL_KEY_REGEX}=)(?:[^,]|,,)+", re.IGNORECASE)
-"""A credential in mount options. The kernel reads a doubled comma as part of a password."""
+"""A pattern that matches a credential in mount options. The match includes doubled commas, which the kernel treats as
+part of a password.
+"""
 _PASSWORD_IN_TEXT_PATTERN = re.compile(r"(?<=[,\s'\"])(pass(?:word)?2?=)(?:[^,]|,,)+")
 _CREDENTIAL_NAME_PATTERN = re.compile(rf"{_CREDENTIAL_KEY_REGEX}\Z", re.IGNORECASE)
 _URL_USERINFO_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 
 
 def filter_text(reader: ReplyRecipient, text: str) -> str:
-    """Hide the names of other stacks' secrets, and mount passwords, in a note, warning or error.
+    """Redact mount passwords and the names of other stacks' secrets from a note, warning or error message.
 
-    Names are recognized by their context rather than looked up, because history outlives the secrets that it names.
+    Secret names are recognized by the surrounding words rather than looked up, because history entries can mention
+    secrets that no longer exist.
     """
     if "secret" in text:
         names = (
@@ -180,7 +184,7 @@ def _filter_urls(reader: ReplyRecipient, urls: tuple[str, ...]) -> tuple[str, ..
 
 
 def _filter_events(reader: ReplyRecipient, events: tuple[ClusterEvent, ...]) -> tuple[ClusterEvent, ...]:
-    """Drop the events that the user may not see. `user_replies.py` then filters the fields of the others."""
+    """Drop the events that the user may not see. `user_replies.py` then filters the fields of the remaining events."""
     visible = [event for event in events if is_visible_event(reader.person, event)]
     return events if len(visible) == len(events) else tuple(visible)
 
@@ -260,7 +264,9 @@ def _keep_original_if_unchanged(original: T, filtered: T) -> T:
 
 
 def _build_field_rules(visible_fields: str, /, **field_rules: ReplyFieldRule) -> Mapping[str, ReplyFieldRule]:
-    """Build a class's allow-list entry from its space-separated visible fields and the filters of the others."""
+    """Build a class's entry in the reply allow-list. `visible_fields` is a space-separated list of the fields that are
+    shown unchanged, and `field_rules` gives the rule for each remaining field.
+    """
     return {**dict.fromkeys(visible_fields.split(), SHOWN), **field_rules}
 
 

@@ -54,7 +54,7 @@ from swarm.wire.messages.users import (
 from swarm.wire.signer import ExternalCaPost, issue_certificate
 
 USERS_MAX = 1_000
-"""The maximum number of users. They are all stored in the cluster object, which is rewritten on each login."""
+"""The maximum number of users. All users are stored in the cluster object, which is rewritten on each login."""
 STACKS_PER_USER_MAX = 100
 QUOTA_VALUE_MAX = (1 << 63) - 1
 CERTIFICATE_LIFETIME_S = 30 * 86400.0
@@ -142,7 +142,7 @@ class UsersApi(OperatorApiActor):
         self.answer_in_job(turn, self._log_in, request)
 
     async def _log_in(self, request: LogIn) -> UserCertificate:
-        """Issue a certificate and consume the token, in a transaction that changes no other user."""
+        """Issue a user certificate and consume the login token. The transaction leaves all other users unchanged."""
         for _ in range(LOGIN_ATTEMPTS_MAX):
             cluster = require_cluster(await self._read_latest_view())
             person = authenticate_token(cluster, request.token, self._clock.now())
@@ -221,7 +221,7 @@ def apply_user_request(users: Sequence[User], request: WriteUser, now: Instant, 
 
 
 def _apply_quota(user: User, quota: Quota | None) -> User:
-    """Return the user with the requested quota. Only deployers have one."""
+    """Return the user with the requested quota applied. Only deployers can have a quota."""
     if quota == Quota() or (quota is None and user.access is not UserRole.DEPLOYER):
         return evolve(user, quota=None)
     if quota is None:
@@ -234,7 +234,9 @@ def _apply_quota(user: User, quota: Quota | None) -> User:
 
 
 def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) -> Iterator[str]:
-    """Yield a warning for each overlapping stack. Ownership is by prefix, so `shop` covers all of `shop_blog`."""
+    """Yield a warning for each of the user's requested stacks that overlaps another stack. Stack ownership is matched
+    by name prefix, so the owner of `shop` also owns everything in `shop_blog`.
+    """
     others = [
         (stack, f" of {one.name}")
         for one in require_cluster(view).people

@@ -32,13 +32,17 @@ from swarm.wire.messages.control import (
 from swarm.wire.messages.node import MemberView
 
 PLAN_LINES_MAX = 10_000
-"""The maximum number of plan lines in a reply, about 1 MiB. Lines that change something take priority."""
+"""The maximum number of lines in the plan of a dry-run reply, about 1 MiB. When a plan is truncated, lines that
+describe a change take priority.
+"""
 
 
 def build_service_view(
     view: StoreView, service: Service, quarantine_message: str = "", *, keeps_failing: bool = False
 ) -> ServiceView:
-    """Return a service with its task counts and virtual IPs. `quarantine_message` is its quarantine message, if any."""
+    """Return a view of a service with its task counts and virtual IPs. `quarantine_message` explains why the service is
+    quarantined, if it is.
+    """
     counts, addresses = count_service_tasks(view, service), list_virtual_addresses(view, service)
     return ServiceView(
         service, counts.running, counts.desired, counts.completed, addresses, quarantine_message, keeps_failing
@@ -94,7 +98,9 @@ def build_task_views(
 
 
 def build_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
-    """Return a node with its task count, which is 0 while it is down. For a manager, add its status as given in `raft`."""
+    """Return a view of a node with its task count, which is 0 while the node is down. For a manager, include its Raft
+    status from `raft`.
+    """
     here = () if node.status.state is NodeState.DOWN else view.tasks_of_node(node.id)
     tasks = sum(1 for task in here if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING)
     member = next((one for one in raft.members if one.node_id == node.id), None) if raft is not None else None
@@ -106,12 +112,14 @@ def build_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) ->
 
 
 def build_node_view_with_fallback(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
-    """Return a node view for a listing, falling back to one without counts if the view cannot be built."""
+    """Return a node view for a listing. If the full view cannot be built, return a view without task counts."""
     return render_or_fall_back(node.id, partial(build_node_view, view, node, raft), lambda why: NodeView(node))
 
 
 def _get_replication_progress(raft: RaftStatusView, member: MemberView) -> dict[str, int]:
-    """Return a member's applied index and lag. The leader knows these for all members, and a follower only for itself."""
+    """Return a Raft member's applied index and replication lag. The leader knows these values for all members, whereas
+    a follower knows only its own.
+    """
     if raft.role == "leader":
         return {"applied_index": member.match_index, "lag": max(0, raft.last_index - member.match_index)}
     if member.raft_id == raft.raft_id:

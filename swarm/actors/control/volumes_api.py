@@ -29,7 +29,9 @@ from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
 
 DIRECTORY_SCAN_TIMEOUT_S = 5.0
-"""Seconds to wait for nodes to scan their directories. After that, `volume inspect` shows their last report."""
+"""Seconds to wait for nodes to scan their volume directories. If a node takes longer, `volume inspect` shows its last
+report instead.
+"""
 
 
 class VolumesApi(OperatorApiActor):
@@ -109,7 +111,9 @@ class VolumesApi(OperatorApiActor):
     async def _scan_directories(
         self, nodes: Iterable[NodeId], name: str, *, wants_sizes: bool
     ) -> dict[NodeId, tuple[VolumeDirectory, ...]]:
-        """Return the volume's current directories on each of the given nodes that replies in time."""
+        """Ask the given nodes to scan their directories for the volume, and return the results of the nodes that reply
+        in time.
+        """
         found: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
         with trio.move_on_after(DIRECTORY_SCAN_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
@@ -120,7 +124,9 @@ class VolumesApi(OperatorApiActor):
         return found
 
     async def _scan_node(self, request: RelayMeasurement, results: dict[NodeId, tuple[VolumeDirectory, ...]]) -> None:
-        """Add a node's scan result to `results`. A worker is connected to only one manager, which need not be the leader."""
+        """Ask a node to scan its volume directories, and add the result to `results`. The request may have to be
+        relayed, because a worker is connected to only one manager, which need not be the leader.
+        """
         with suppress(SwarmError):
             results[request.node_id] = await self._request_measurement(request)
             return

@@ -64,7 +64,9 @@ def _build_scenario(view: StoreView, request: RunWhatIf, id_generator: IdGenerat
 
 
 def _pick_template_node(view: StoreView) -> Node:
-    """Return the node that a new node is most likely to resemble: preferably the ready worker with the most memory."""
+    """Return the existing node to use as a template for hypothetical new nodes. The ready worker with the most memory
+    is preferred.
+    """
     return max(
         view.nodes(),
         key=lambda node: (

@@ -68,8 +68,9 @@ class PendingWrites:
 
     statuses: dict[TaskId, Advance] = field(factory=dict)
     status_waiters: deque[tuple[int, CommitCallback]] = field(factory=deque)
-    """The callers waiting for statuses to be written. Each is paired with the value that the `taken` counter must reach
-    before all of that caller's statuses are in a batch. These values are in ascending order.
+    """The callers that are waiting for task statuses to be written. Each entry pairs a threshold with a callback: once
+    the `taken` counter reaches the threshold, all of that caller's statuses are in a batch. The thresholds are in
+    ascending order.
     """
     taken: int = 0
     """The total number of statuses that have been put into batches."""
@@ -79,7 +80,9 @@ class PendingWrites:
         return bool(self.statuses or self.status_waiters or self.nodes)
 
     def add_status(self, task_id: TaskId, status: TaskStatus, reason: TaskReason | None = None) -> None:
-        """Queue a task's status. It replaces a queued status of the same task, unless that one has a later state."""
+        """Queue a task's status. The new status replaces any queued status for the same task, unless the queued status
+        has a later state.
+        """
         waiting = self.statuses.get(task_id)
         if waiting is None or _get_queued_task_state(waiting) <= status.state:
             self.statuses[task_id] = Advance(task_id, status=status, reason=reason)
@@ -145,8 +148,8 @@ class PendingWrites:
                 self._requeue_node(node_id, wish)
 
     def fail(self, batch: WriteBatch, error: SwarmError) -> None:
-        """Fail the waiters of a batch that, as far as is known, was not applied. Statuses, and node updates without
-        waiters, are queued again.
+        """Report an error to the waiters of a batch that is not known to have been applied. All task statuses are
+        queued again, and so are the node updates that have no waiters.
         """
         notify_waiters(batch.status_waiters, error)
         for task_id, lost in batch.statuses.items():
@@ -163,8 +166,8 @@ class PendingWrites:
                 self._requeue_node(node_id, wish)
 
     def fail_waiters(self, error: SwarmError) -> None:
-        """Fail all waiters because the next proposal may be a long way off. Statuses, and node updates without waiters,
-        stay queued.
+        """Report an error to all waiters, because the next proposal may not happen for a long time. All task statuses
+        stay queued, and so do the node updates that have no waiters.
         """
         waiters, self.status_waiters = self.status_waiters, deque()
         notify_waiters([waiter for _, waiter in waiters], error)
@@ -185,8 +188,8 @@ def _get_queued_task_state(advance: Advance) -> TaskState:
 
 
 def apply_node_update(node: Node, node_update: PendingNodeUpdate, now: Instant) -> Node:
-    """Return the node with the update applied, or the same object if nothing changes. `since` changes only when the
-    state does.
+    """Return the node with the update applied, or the same object if nothing changes. The `since` timestamp is updated
+    only when the node's state changes.
     """
     status = node.status
     if node_update.state is not None:

@@ -22,8 +22,8 @@ from swarm.runtime.turn import Later
 
 @define(eq=False)
 class _PendingDeregistration:
-    """A wait for the nodes in `missing`, each mapped to the message that it has yet to confirm, or to None if it has no
-    session yet.
+    """A pending wait for nodes to stop routing to a task. `missing` maps each outstanding node to the message that it
+    has yet to confirm, or to None if the node has no session yet.
     """
 
     state: tuple[int, ...]
@@ -33,7 +33,9 @@ class _PendingDeregistration:
 
 
 class TaskDeregistrationTracker:
-    """The pending departure requests of all nodes. Callers are responsible for their own timeouts."""
+    """A tracker for all pending requests to wait until no node routes to a stopping task. Callers are responsible for
+    their own timeouts.
+    """
 
     def __init__(self, directory: NetworkDirectory, sessions: AgentSessions, presence: NodePresence) -> None:
         self._directory = directory
@@ -61,7 +63,7 @@ class TaskDeregistrationTracker:
             self._reply_to_completed_requests()
 
     def record_confirmation(self, node_id: NodeId) -> None:
-        """Update the pending departures after a node has confirmed a message."""
+        """Update the pending task deregistrations after a node has confirmed a message with network changes."""
         for departure in self._pending:
             if node_id in departure.missing:
                 self._update_missing_confirmations(departure.missing, (node_id,))
@@ -77,8 +79,8 @@ class TaskDeregistrationTracker:
     def _update_missing_confirmations(
         self, missing: dict[NodeId, SessionMessageId | None], nodes: Iterable[NodeId]
     ) -> None:
-        """Record the message that each node has yet to confirm. Later changes are ignored, unless the node has opened a
-        new session since.
+        """Record which message each node has yet to confirm. Once recorded, a node's message is not replaced by later
+        network changes, unless the node opens a new session.
         """
         for node_id in nodes:
             session, message = self._sessions.get_by_node(node_id), missing.get(node_id)

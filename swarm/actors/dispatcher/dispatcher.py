@@ -87,7 +87,7 @@ class Dispatcher(Actor):
     """The `dispatcher` actor, which runs in the leader scope. Its proposals are fenced by the Raft `term`."""
 
     mailbox_capacity = 16384
-    """A capacity large enough for the heartbeats and reports of 10,000 nodes to arrive at once."""
+    """The mailbox capacity. It is large enough for the heartbeats and reports of 10,000 nodes to arrive at once."""
     is_patient = True
 
     def __init__(
@@ -117,7 +117,7 @@ class Dispatcher(Actor):
         self._presence = NodePresence(self._sessions, self._pending_writes, clock, entropy, self._meter)
         self._departures = TaskDeregistrationTracker(self._directory, self._sessions, self._presence)
         self._pushing = False
-        """Whether a turn is already scheduled to send to the next batch of sessions."""
+        """Whether an actor turn has already been scheduled to send updates to the next batch of sessions."""
 
     async def on_start(self) -> None:
         """Load the current store state, then subscribe to changes. The state is loaded first because after a restart
@@ -254,13 +254,13 @@ class Dispatcher(Actor):
 
     @handles(AuthorizeLocalImage)
     def authorize_image(self, request: AuthorizeLocalImage, turn: Turn[None]) -> None:
-        """Refuse a local image that belongs to a different stack than the task."""
+        """Refuse to let a task run a local image if the image belongs to another stack."""
         check_local_image(self._view, self._sessions.require_session(turn.caller, request.session_id).node_id, request)
 
     @handles(FindFormerNodes)
     def find_former_nodes(self, request: FindFormerNodes, turn: Turn[FormerNodes]) -> FormerNodes:
-        """Return which of the given nodes are no longer in the cluster. The caller has found tasks of those nodes on
-        its host.
+        """Return the subset of the given nodes that are no longer in the cluster. An agent sends this request after
+        finding tasks of those nodes on its host.
         """
         self._sessions.require_session(turn.caller, request.session_id)
         view, cluster = self._view, self._view.cluster

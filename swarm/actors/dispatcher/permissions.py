@@ -25,13 +25,17 @@ from swarm.wire.messages.dispatcher import AuthorizeLocalImage, GetFile
 from swarm.wire.mux.frames import truncate_text
 
 STATUS_TEXT_LENGTH_MAX = 4096
-"""The maximum number of characters in a status message or error. This is about forty lines, and the engine's longest
-errors have ten.
+"""The maximum number of characters in a task status's message or error. The limit is about forty lines, whereas the
+engine's longest errors are about ten lines.
 """
 STATUS_BYTES_MAX = 64 * 1024
-"""The maximum size of an encoded task status. It is enough for both texts in any script, plus a thousand ports."""
+"""The maximum size of an encoded task status. The limit leaves room for a full-length message and error in any writing
+system, plus a thousand ports.
+"""
 DESCRIPTION_BYTES_MAX = 64 * 1024
-"""The maximum size of an encoded node description. One takes about 1 KiB, or more with many engine labels and plugins."""
+"""The maximum size of an encoded node description. A typical description takes about 1 KiB, or more if the engine has
+many labels and plugins.
+"""
 
 
 def is_new_status(task: Task | None, node_id: NodeId, status: TaskStatus) -> bool:
@@ -77,7 +81,7 @@ def _check_size(data: bytes, size_max: int, subject: str) -> None:
 
 
 def check_local_image(view: StoreView, node_id: NodeId, request: AuthorizeLocalImage) -> None:
-    """Raise DENIED unless the node's task may run the local image that has the requested names."""
+    """Raise DENIED unless the node's task may run the local image named in the request."""
     task = view.task(request.task_id)
     spec = None if task is None or task.node_id != node_id else view.spec_of(task)
     if spec is None:

@@ -35,7 +35,9 @@ from swarm.wire.messages.dispatcher import CLONE_DETAIL_KEY
 TICK_INTERVAL_S = 0.25
 """Seconds between checks for expired deadlines, failed writes and slow readers."""
 STALL_THRESHOLD_S = 1.0
-"""The tick delay above which this process is considered to have stalled. Stalled time is not counted against any node."""
+"""The number of seconds that a tick must be late for this process to be considered stalled. Time spent stalled does not
+count toward any node's deadline.
+"""
 LEASE_CHECK_INTERVAL_S = 1.0
 """Seconds between checks for expired leases on unreachable nodes."""
 
@@ -163,8 +165,8 @@ class NodePresence:
             self._expire_leases(view, now)
 
     def _expire_leases(self, view: StoreView, now: float) -> None:
-        """Orphan the tasks whose leases have expired on unreachable nodes, which have certainly killed them by now.
-        Their replacements can then start.
+        """Mark tasks on unreachable nodes as orphaned once their leases have expired. By then, each node is guaranteed
+        to have killed those tasks.
         """
         for node in view.nodes():
             if node.status.state.is_unreachable and self._sessions.get_by_node(node.id) is None:

@@ -28,8 +28,8 @@ PROPOSE_TIMEOUT_S = 30.0
 proposal can take days to finish, for example if a disk is full.
 """
 NODE_REMOVAL_ATTEMPTS_MAX = 8
-"""The maximum number of attempts to remove a node. The cluster object may change between the read and the write, but
-more consecutive conflicts than this are not a coincidence.
+"""The maximum number of attempts to remove a node. An attempt fails if the cluster object changes between the read and
+the write. More consecutive conflicts than this limit are unlikely to happen by chance.
 """
 
 
@@ -43,8 +43,8 @@ class ProposalFinished(Message):
 
 
 class Proposer:
-    """The writer of the dispatcher's proposals. `actor` receives each outcome as a `ProposalFinished` message, and `term`
-    fences the proposals.
+    """The component that proposes the dispatcher's pending writes to the store. `actor` receives each outcome as a
+    `ProposalFinished` message. The proposals are fenced by the Raft `term`.
     """
 
     def __init__(self, actor: Actor, store: LocalRef, clock: Clock, term: int | None) -> None:

@@ -28,7 +28,9 @@ from swarm.wire.mux.frames import truncate_text
 DRIVER_TIMEOUT_S = 8.0
 """Seconds that a secret driver has to respond. The task's node waits slightly longer, and then retries."""
 RESPONSE_BYTES_MAX = 2 * 1024 * 1024
-"""The maximum size of a driver's response. It exceeds the size of the largest secret in Base64."""
+"""The maximum size of a secret driver's response. The limit is large enough for the largest allowed secret, encoded in
+Base64.
+"""
 ERROR_LENGTH_MAX = 300
 """The maximum number of characters of a driver's error to show to users."""
 _PLUGIN_REQUEST_HEADERS = (("Accept", "application/vnd.docker.plugins.v1.2+json"), ("Content-Type", "application/json"))
@@ -46,8 +48,8 @@ class PluginPorts(Protocol):
 
 
 async def dial_secret_driver(ports: PluginPorts, name: str) -> trio.abc.Stream | None:
-    """Connect to an engine plugin, either through a socket with its name or as a managed plugin from `docker plugin
-    install`.
+    """Connect to the engine plugin that implements a secret driver. The plugin is either a socket named after the
+    driver, or a managed plugin installed with `docker plugin install`.
     """
     if "/" not in name:
         for socket in (f"{name}.sock", f"{name}/{name}.sock"):

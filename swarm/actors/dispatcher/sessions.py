@@ -38,10 +38,10 @@ from swarm.wire.messages.usage import UsageSamplingTarget
 log = logging.getLogger(__name__)
 
 SESSIONS_PER_TURN_MAX = 100
-"""The maximum number of sessions to send to in one turn, which keeps the turn short."""
+"""The maximum number of sessions that are sent updates in one actor turn. The limit keeps each turn short."""
 TASKS_PER_TURN_MAX = 400
-"""The number of tasks and network entries after which the remaining sessions wait for the next turn. Sending this many
-takes about 4 ms.
+"""The maximum number of tasks and network entries to send in one actor turn, which takes about 4 ms. Once the limit is
+reached, the remaining sessions wait for the next turn.
 """
 LATE_HEARTBEAT_FRACTION = 0.5
 NETWORK_COALESCE_DELAY_MAX_S = 0.5
@@ -115,7 +115,7 @@ class AgentSessions:
         self._mesh = mesh
         self._usages = usages
         self._usages_version = usages.version
-        """The last version of the set of requested metrics for which all sessions were marked."""
+        """The version of the set of requested metrics at the time when all sessions were last marked dirty."""
         self._by_node: dict[NodeId, AgentSession] = {}
         self._dirty: dict[NodeId, None] = {}
         """The nodes whose sessions have something to send, oldest first."""
@@ -160,7 +160,7 @@ class AgentSessions:
         self.begun += 1
 
     def activate(self, session: AgentSession) -> None:
-        """Start sending to the session, beginning with `SessionOpened`."""
+        """Start sending messages on the session, beginning with `SessionOpened`."""
         session.is_open = True
         session.unsent.append(SessionOpened(session.id, session.period_s, awaits_networks=True))
         self._dirty[session.node_id] = None
@@ -209,7 +209,9 @@ class AgentSessions:
         self._coalesce_until = now + min(compute_batch_interval_s(len(due)), NETWORK_COALESCE_DELAY_MAX_S)
 
     def set_manager_address(self, node_id: NodeId, manager: ManagerStatus | None) -> None:
-        """Record a node's manager address, or that it has none, and mark all sessions if this is a change."""
+        """Record a node's manager address, or record that the node is not a manager. If the address changed, mark all
+        sessions dirty.
+        """
         address = "" if manager is None else manager.address
         if self.managers.get(node_id, "") != address:
             if address:
@@ -219,7 +221,9 @@ class AgentSessions:
             self._mark_all_changed()
 
     def set_cluster(self, cluster: Cluster) -> None:
-        """Record the parts of the cluster object that every agent receives, and mark all sessions if they changed."""
+        """Record the parts of the cluster object that every agent receives. If those parts changed, mark all sessions
+        dirty.
+        """
         issuer = hash_root_key(cluster.signing_root) if cluster.signing_root else ""
         newest = cluster.trusted_roots, issuer, cluster.settings.tunnel_key_expiry_s
         if newest != (self._trusted_roots, self._issuer, self._tunnel_key_expiry_s):
@@ -232,12 +236,14 @@ class AgentSessions:
             self._dirty[session.node_id] = None
 
     def probe(self, session: AgentSession) -> None:
-        """Send the session a redundant update. If the node's host has rebooted, this breaks the connection immediately."""
+        """Test the session's connection by sending a redundant update. If the node's host has rebooted, the write makes
+        the stale connection fail immediately.
+        """
         session.news = True
         self._dirty[session.node_id] = None
 
     def mark_metrics_changed(self) -> None:
-        """Mark all sessions if the set of tasks to measure has changed."""
+        """Mark all sessions dirty if the set of tasks to measure has changed."""
         if self._usages_version != self._usages.version:
             self._usages_version = self._usages.version
             self._dirty.update(dict.fromkeys(self._by_node))
@@ -248,7 +254,7 @@ class AgentSessions:
         self._dirty[session.node_id] = None
 
     def retry_slow_readers(self) -> None:
-        """Mark the sessions whose streams were full, so that sending is retried."""
+        """Mark the sessions whose streams were full as dirty, so that sending is retried."""
         self._dirty.update(self._slow)
         self._slow.clear()
 
@@ -265,7 +271,7 @@ class AgentSessions:
 
     # --- sending ----------------------------------------------------------------------------------------------------
     def push(self, view: StoreView) -> bool:
-        """Send updates to a bounded number of marked sessions. Return True if more remain."""
+        """Send updates to a bounded number of dirty sessions. Return True if more dirty sessions remain."""
         tasks = self._entries_sent = 0
         for _ in range(SESSIONS_PER_TURN_MAX):
             if not self._dirty or tasks + self._entries_sent >= TASKS_PER_TURN_MAX:
@@ -280,7 +286,7 @@ class AgentSessions:
         return bool(self._dirty)
 
     def _send_updates_or_end_session(self, session: AgentSession, view: StoreView) -> bool:
-        """Call `_send_updates`, but if it hits a bug, end only this node's session."""
+        """Call `_send_updates`. If that call raises an unexpected exception, end only this node's session."""
         try:
             return self._send_updates(session, view)
         except Exception as bug:
@@ -290,7 +296,9 @@ class AgentSessions:
             return True
 
     def _send_updates(self, session: AgentSession, view: StoreView) -> bool:
-        """Send everything that is marked. Return False if the stream is full, in which case the rest is kept for later."""
+        """Send all of the session's pending updates. Return False if the stream is full, in which case the unsent
+        updates are kept for later.
+        """
         while True:
             while session.unsent:
                 if not session.sink.offer(session.unsent[0]):

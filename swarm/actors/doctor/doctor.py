@@ -59,7 +59,7 @@ WRITE_TIMEOUT_S = 10.0
 SLOW_COMMIT_THRESHOLD_S = 1.0
 """The commit latency, in seconds, above which the Raft log is reported as slow. A commit normally takes milliseconds."""
 ITEMS_PER_CHECKPOINT = 50
-"""The number of nodes or findings processed between checkpoints, which takes a few milliseconds."""
+"""The number of nodes or findings to process between Trio checkpoints. Processing that many takes a few milliseconds."""
 
 
 @frozen
@@ -96,8 +96,8 @@ class Doctor(OperatorApiActor):
             await sink.send(result)
 
     async def _run_checks(self, request: ExamineCluster, sink: Sink[ExaminationProgress]) -> ExaminationProgress:
-        """Run all checks and return the result. The view keeps advancing, so each check uses the latest state when its
-        replies arrive.
+        """Run all checks and return the result. The store view keeps changing during the examination, so each check
+        uses the cluster state at the time when the nodes' replies arrive.
         """
         view = await self._read_latest_view()
         one = find_node(view, request.node) if request.node else None
@@ -228,7 +228,7 @@ class Doctor(OperatorApiActor):
 
 
 def _select_comparison_nodes(target_node: Node, nodes: Collection[Node]) -> list[Node]:
-    """Return the node followed by other nodes to compare it with, managers first."""
+    """Return `target_node`, followed by other nodes to compare it with. Among the other nodes, managers come first."""
     others = sorted(
         (node for node in nodes if node.id != target_node.id), key=lambda node: node.role is not Role.MANAGER
     )
@@ -244,8 +244,8 @@ def _can_probe_peers(examined: ExaminedNode) -> bool:
 
 
 def _build_probe_peer(source: ExaminedNode, other: ExaminedNode) -> ProbePeer:
-    """Return the probe target for `other`: over the routing mesh if both nodes have it, otherwise over a shared network
-    or only the tunnel.
+    """Return the target that `source` should use to probe `other`. The probe goes over the routing mesh if both nodes
+    have it. Otherwise it goes over a shared network, or else tests only the tunnel.
     """
     if source.has_mesh and other.has_mesh:
         return ProbePeer(other.node.id, other.node.number)

@@ -58,18 +58,18 @@ HOST_CHECK_TIMEOUT_S = 5.0
 EXAMINATION_TIMEOUT_S = 12.0
 """The timeout for all measurements of one node."""
 PROBE_SIZES_BYTES = (64, 576, 1000, 1200, 1280, MESH_MTU)
-"""The packet sizes that are probed. Published ports need the largest."""
+"""The packet sizes to probe, in bytes. Published ports work only if the largest size gets through."""
 VXLAN_OVERHEAD_BYTES = 50
 """The number of bytes that VXLAN adds to a container's packet inside a tunnel."""
 CONCURRENT_PROBES_MAX = 100
 """The maximum number of concurrent connections and queries."""
 LOCKED_NOTICE_TTL_S = 40.0
-"""Seconds for which a locked manager's notice is valid. It sends one every `NOTICE_INTERVAL_S`, so a longer silence means that
-it is down.
+"""Seconds for which a notice that a manager is locked stays valid. A locked manager sends a notice every
+`NOTICE_INTERVAL_S` seconds, so a longer silence means that the manager is down.
 """
 LOCKED_NOTICES_MAX = 100
-"""The maximum number of locked managers that are remembered. It exceeds any real number of managers, and is needed
-because the notices are unauthenticated.
+"""The maximum number of locked managers to keep track of. The limit is higher than any real cluster needs, and exists
+because the notices from locked managers are unauthenticated.
 """
 
 
@@ -178,7 +178,9 @@ class Examiner(Actor):
         return found
 
     async def _probe_packet_sizes(self, addresses: Mapping[str, NodeId], sizes: Sequence[int]) -> dict[NodeId, int]:
-        """Return the largest packet size to which each node replies, or 0 if it does not reply at all."""
+        """Return a mapping from each node to the size of the largest packet that it replied to, or to 0 if the node did
+        not reply at all.
+        """
         answered = await self._node.ports.probe_packet_sizes(addresses, sizes) if addresses else {}
         return {addresses[address]: size for address, size in answered.items()}
 

@@ -26,7 +26,7 @@ CONCURRENT_NODES_MAX = 50
 REPLY_TIMEOUT_S = EXAMINATION_TIMEOUT_S + 3.0
 """The timeout for a node's reply, including time in transit."""
 RECONNECT_WAIT_S = 5.0
-"""Seconds to wait for a node that has just disconnected. If it can, it reconnects within a second or two."""
+"""Seconds to wait for a node that has just disconnected. A node that is able to reconnect does so within a second or two."""
 RETRY_DELAY_S = 1.0
 """Seconds between attempts to examine a node."""
 UPGRADE_COMMAND = f"swarm --version; {RESTART_COMMAND}"
@@ -38,8 +38,8 @@ _NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
 async def examine_node(manager: ManagerContext, node: Node) -> TimedNodeFacts | ExaminationFailure:
-    """Return the node's facts, or the reason why there are none. Retry briefly if the node is changing its role or its
-    manager.
+    """Examine a node and return its measurements, or the reason that the examination failed. Retry briefly if the node
+    is changing its role or switching to another manager.
     """
     until = trio.current_time() + RECONNECT_WAIT_S
     while True:

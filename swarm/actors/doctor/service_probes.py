@@ -1,4 +1,4 @@
-"""Has the nodes probe services as clients would: their published ports, DNS names and images."""
+"""Asks the nodes to probe each service's published ports, DNS names and images in the way that a client would use them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,9 @@ PROBED_TASK_AGE_MIN_S = 3.0
 
 @frozen
 class ProbeTargets:
-    """The ports, names and images to probe for services with running tasks, and the rejected tasks of each node."""
+    """The targets of the service probes: the ports, DNS names and images of services with running tasks. Also holds the
+    tasks that each node has rejected.
+    """
 
     ports: dict[int, ProbedPort]
     names: dict[int, list[str]]
@@ -70,7 +72,9 @@ class ServiceProbeSummary:
 async def run_service_probes(
     manager: ManagerContext, view: StoreView, examined: Sequence[ExaminedNode], seed: str, *, images: bool
 ) -> ServiceProbeSummary:
-    """Have the nodes that replied probe the services. A service that is removed in the meantime is not blamed on a node."""
+    """Ask the responsive nodes to probe the services. If a service is removed while it is being probed, the failed
+    probe is not reported as a problem with the node.
+    """
     running = await _collect_probe_targets(view, manager.clock.now())
     answered = [examined_node for examined_node in examined if isinstance(examined_node.answer, TimedNodeFacts)]
     everyone = [
@@ -117,7 +121,9 @@ async def run_service_probes(
 
 
 async def _collect_probe_targets(view: StoreView, now: Instant) -> ProbeTargets:
-    """Scan all services for probe targets. The services may change at each checkpoint."""
+    """Scan all services for probe targets. The scan yields to the event loop periodically, so services may change while
+    it runs.
+    """
     found = ProbeTargets({}, {}, [], defaultdict(list))
     registries: set[str] = set()
     for count, service in enumerate(list(view.services()), 1):

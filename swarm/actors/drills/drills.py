@@ -1,9 +1,9 @@
-"""Implements the `drills` actor, which runs on every node. It freezes this host for `swarm drill`, or measures the
-effect of freezing another.
+"""Implements the `drills` actor, which runs on every node. For `swarm drill`, the actor either freezes this host or
+measures the effect of freezing another host.
 
-Whichever manager receives the request, the drill is run by one that is not frozen, since a frozen host cannot measure
-anything. That manager keeps the latest reports in memory. The frozen host resumes on its own, even if no manager is
-left.
+Whichever manager receives the request, the drill is run by a manager that is not frozen, since a frozen host cannot
+measure anything. That manager keeps the latest reports in memory. The frozen host resumes on its own, even if no
+manager is left.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ DRILL_DURATION_MAX_S = 600.0
 REQUEST_TIMEOUT_S = 10.0
 SAMPLE_INTERVAL_S = 0.1
 READ_BARRIER_TIMEOUT_S = 30.0
-"""The timeout for a read barrier, which is longer than any election. After a timeout the barrier is retried, and the
-measured gap continues.
+"""The timeout for a read barrier, in seconds, which is longer than any election. After a timeout the barrier is
+retried, and the wait still counts toward the same leaderless period.
 """
 RECOVERY_TIMEOUT_S = 120.0
 """Seconds to wait for the node to become ready again after it resumes."""
@@ -115,9 +115,10 @@ class Drills(Actor):
     async def _check_no_data_loss(
         self, manager: ManagerContext, objects: Iterable[StoreObject], version: Version, node_id: NodeId
     ) -> None:
-        """Raise PRECONDITION if losing the node would restart a service on older or empty data.
+        """Raise PRECONDITION if losing the node would restart a service with stale or empty volume data.
 
-        The drill's length is ignored: the node may take longer to reconnect, and a failover is not undone when it does.
+        The check applies however short the drill is, because the node may take longer than that to reconnect, and a
+        failover is not undone when the node returns.
         """
         from swarm.plan.what_if.predict import (  # imported lazily: it loads all planners, which workers never need
             WhatIfScenario,

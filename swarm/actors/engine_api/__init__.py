@@ -1,1 +1,3 @@
-"""Serves the Docker Engine API on a local socket. Cluster requests are handled here, and all others by the node's engine."""
+"""Serves the Docker Engine API on a local socket. This package handles cluster requests and forwards all other requests
+to the node's engine.
+"""

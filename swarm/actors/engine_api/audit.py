@@ -32,7 +32,9 @@ _CONTENT_READ_SEGMENTS: Final = ("export", "ws", "get")
 async def record_engine_request(
     remote_containers: RemoteContainers, cluster: ClusterClient, request: HttpRequest
 ) -> HttpRequest | HttpRejection:
-    """Audit an operator's or admin's request before an engine receives it. Return the request with its body still readable."""
+    """Write an operator's or admin's request to the audit log before it is forwarded to an engine. Return the request
+    with its body still readable.
+    """
     # Match the path as the engine will: it decodes first, and redirects paths that need cleaning.
     parts = unquote(request.path).split("/")
     is_container = len(parts) >= 4 and parts[1] == "containers"
@@ -62,9 +64,10 @@ async def record_engine_request(
 
 
 class AuditingEngineBackend(EngineBackend):
-    """The node's engine as used by one admin connection, which audits changes to the engine's own networks and volumes.
+    """An engine backend for one admin connection that audits changes to the engine's own networks and volumes.
 
-    These paths are shared with the cluster, so a request is only known to be for the engine once it arrives here.
+    The cluster and the engine share the URL paths for networks and volumes. A request is therefore known to be for the
+    engine only once it reaches this backend.
     """
 
     def __init__(self, engine: EngineBackend, cluster: ClusterClient) -> None:

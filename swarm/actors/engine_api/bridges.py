@@ -18,14 +18,18 @@ from swarm.http.values import Handler, HandlerResult, HttpRequest, Response, jso
 from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
 
 CLUSTER_TIMEOUT_S = 1.0
-"""Seconds to wait for the cluster. Kept short so that `docker ps` still works while there is no leader."""
+"""Seconds to wait for a reply from the cluster. The timeout is short so that `docker ps` still works while there is no
+leader.
+"""
 _BRIDGE_MARKER = f'"{BRIDGE_NAME_PREFIX}'.encode()
 """A byte string that occurs in every response that mentions a bridge."""
 _BRIDGE_FILTER_QUERY = urlencode({"filters": json.dumps({"label": [LABEL_NETWORK_NUMBER]})})
 
 
 class BridgeFinder:
-    """A lookup of the engine's bridges for cluster networks. `cluster` handles requests about the cluster's networks."""
+    """A helper that finds the engine's bridges for cluster networks. `cluster` handles requests about the cluster's
+    networks.
+    """
 
     def __init__(self, cluster: Handler, engine: EngineBackend) -> None:
         self._cluster = cluster
@@ -34,7 +38,7 @@ class BridgeFinder:
         """The most recently seen bridges, needed for events that arrive after a bridge is gone."""
 
     async def list_bridges(self, request: HttpRequest) -> Bridges:
-        """Return the bridges that currently exist. `request` is the client's request."""
+        """Return the engine's current bridges for cluster networks. `request` is the client request that is being served."""
         found = {it["Name"]: it for it in await self._engine.get_json(f"/networks?{_BRIDGE_FILTER_QUERY}") or ()}
         ids = (
             await self._fetch_network_ids(request, [it["Labels"][LABEL_NETWORK_NAME] for it in found.values()])
@@ -45,9 +49,10 @@ class BridgeFinder:
         return self._last_seen
 
     async def _fetch_network_ids(self, request: HttpRequest, names: list[str]) -> dict[str, str]:
-        """Return the cluster's IDs for these networks, or an empty mapping on a worker.
+        """Return the cluster network ID for each of the given names, or an empty mapping on a worker.
 
-        Without a leader, return the last known IDs. They are still valid, since no network can be created then.
+        If there is no leader, return the last known IDs. These IDs are still valid, since no network can be created
+        without a leader.
         """
         asked = evolve(request, method="GET", path="/networks", query={"filters": (json.dumps({"name": names}),)})
         with trio.move_on_after(CLUSTER_TIMEOUT_S) as waiting:

@@ -23,7 +23,7 @@ from swarm.http.values import Handler, HandlerResult, HttpRejection, HttpRequest
 BUILTIN_NETWORKS = frozenset({"", "default", "bridge", "host", "none"})
 """The network names that every Docker Engine provides."""
 ATTACH_TIMEOUT_S = 10.0
-"""Seconds to wait for this node to join an attachable network, since clients often use one right after creating it."""
+"""Seconds to wait for this node to join an attachable network, since clients often use a network right after creating it."""
 ATTACH_POLL_INTERVAL_S = 0.1
 
 
@@ -45,7 +45,7 @@ class ContainerNetworkHandlers:
         return await self._bridges.forward_translated(request, translate_container)
 
     async def get_disk_usage(self, request: HttpRequest) -> HandlerResult:
-        """Return the engine's disk usage, translating the networks of the containers that it lists."""
+        """Return the engine's disk usage. In the listed containers, bridge names are replaced with cluster network names."""
 
         def translate_disk_usage(usage_json: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
             return {
@@ -88,7 +88,9 @@ class ContainerNetworkHandlers:
         return await self._engine.hand_over(request)
 
     async def _resolve_bridge(self, request: HttpRequest, name: str) -> Bridge | HttpRejection | None:
-        """Return the bridge for a cluster network, None for an engine network, or a refusal if this node is not attached."""
+        """Return the bridge for the named cluster network. Return None if the name refers to an engine network, or an
+        HTTP rejection if this node is not attached to the cluster network.
+        """
         if name in BUILTIN_NETWORKS or name.startswith("container:"):
             return None
         ours = await self._cluster(evolve(request, method="GET", path=f"/networks/{quote(name, safe='')}", query={}))
@@ -137,6 +139,8 @@ def substitute_bridges(config: dict[str, Any], bridges: Mapping[str, Bridge]) ->
 
 
 def _get_nested_object(config: Mapping[str, Any], key: str) -> dict[str, Any]:
-    """Return a nested JSON object, or an empty one if it is missing or has the wrong type, which the engine will report."""
+    """Return the JSON object under `key`, or an empty dict if the value is missing or has the wrong type. Reporting a
+    wrong type is left to the engine.
+    """
     found = config.get(key)
     return found if isinstance(found, dict) else {}

@@ -36,7 +36,7 @@ CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "co
 ENGINE_NETWORK_REJECTION = HttpRejection(404, "this network belongs to the Docker Engine")
 
 RequestAuditor: TypeAlias = Callable[[HttpRequest], Awaitable[HttpRequest | HttpRejection]]
-"""A function that audits a request and returns it with its body still readable."""
+"""A function that writes a request to the audit log, and returns the request with its body still readable."""
 
 
 class ApiDispatcher:

@@ -124,8 +124,8 @@ class EngineBackend:
         return response
 
     async def negotiate_target(self, request: HttpRequest) -> str:
-        """Return the request target with an API version that the engine supports, pinging the engine if its version is
-        unknown.
+        """Return the request target, adjusted to an API version that the engine supports. If the engine's API version
+        is not known yet, ping the engine first.
         """
         if self.api_version is None and request.version is not None:
             await self.ask("GET", "/_ping")
@@ -134,8 +134,8 @@ class EngineBackend:
     async def route_create(
         self, request: HttpRequest, cluster_handler: Handler, is_cluster_request: Callable[[dict[str, Any]], bool]
     ) -> HandlerResult:
-        """Send a create request to `cluster_handler` if `is_cluster_request` accepts its JSON body, and to the engine
-        otherwise.
+        """Route a create request. Send it to `cluster_handler` if `is_cluster_request` returns True for its JSON body,
+        and to the engine otherwise.
         """
         body = await request.body.read()
         if isinstance(body, HttpRejection):
@@ -191,7 +191,9 @@ class EngineBackend:
         return ConnectionTakeover(proxy_connection)
 
     async def upload(self, request: HttpRequest, archive: Body) -> HandlerResult:
-        """Send a rebuilt request with a tar archive as its body, in chunks that are framed here."""
+        """Send a rebuilt request to the engine with a tar archive as its body. The archive is re-framed into new
+        chunks, so the client's own framing is not forwarded.
+        """
 
         async def read_chunks() -> AsyncGenerator[bytes, None]:
             while part := await archive.receive():
@@ -233,7 +235,9 @@ async def _relay_response_status(engine: trio.abc.HalfCloseableStream, client: H
 
 
 def clamp_target_version(request: HttpRequest, engine_version: ApiVersion | None) -> str:
-    """Return the request target, lowering its API version to the engine's if it is newer."""
+    """Return the request target. If the target's API version is newer than the engine supports, lower it to the
+    engine's version.
+    """
     if request.version is None or engine_version is None or request.version <= engine_version:
         return request.target
     return request.target.replace(format_api_version(request.version), format_api_version(engine_version), 1)
@@ -260,7 +264,8 @@ def _is_upgrade(request: HttpRequest) -> bool:
 
 
 async def _splice(client: HijackedConnection, engine: trio.abc.HalfCloseableStream, *, is_upgraded: bool) -> None:
-    """Copy bytes in both directions, each of which ends independently.
+    """Copy bytes between the client and the engine in both directions. Each direction can be closed independently of
+    the other.
 
     A plain response is complete when the engine closes its side. After an upgrade (`is_upgraded`), the client may keep
     sending.

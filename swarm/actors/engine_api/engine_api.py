@@ -51,7 +51,9 @@ class SocketConfig:
 
 
 def choose_host_socket(state: StateDir, configured_path: str, group: str) -> tuple[SocketConfig, ...]:
-    """Return the socket for local programs as a 1-tuple, or an empty tuple if it is disabled."""
+    """Return a 1-tuple with the configuration of the Docker API socket for local programs, or an empty tuple if that
+    socket is disabled.
+    """
     if configured_path == DOCKER_SOCKET_DISABLED:
         return ()
     return (SocketConfig(configured_path or str(state.path(DOCKER_SOCKET_NAME)), group),)
@@ -78,9 +80,9 @@ class DockerApi:
         )
         self._sockets: dict[SocketConfig, ServedSocket] = {}
         self.cluster: ClusterClient
-        """The client of the node that is being served, or was served last."""
+        """The cluster client for the node that the API currently serves, or that it served most recently."""
         self.changed = trio.Event()
-        """Set when the handlers change or the daemon exits, and then replaced by a new event."""
+        """An event that is set when the handlers change or the daemon exits. It is then replaced by a new event."""
 
     async def serve_routes(
         self,
@@ -92,9 +94,9 @@ class DockerApi:
         forward_remote: Callable[[HttpRequest], Awaitable[HandlerResult | None]] | None = None,
         audit_request: RequestAuditor | None = None,
     ) -> DialError | None:
-        """Serve these routes on these sockets from now on. See `ApiDispatcher.set_routes` for the arguments.
+        """Serve the given routes on the given sockets from now on. See `ApiDispatcher.set_routes` for the arguments.
 
-        Return the error if the first socket cannot be opened, in which case it is retried every few seconds.
+        If the first socket cannot be opened, return the error, and keep trying to open the socket every few seconds.
         """
         self._dispatcher.set_routes(
             routes, get_swarm_state, unknown_route_response, extra_routes, forward_remote, audit_request
@@ -189,8 +191,8 @@ async def serve_cluster_api(
 
 
 def build_cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
-    """Yield the routes that the cluster handles. The handlers are imported on the first request, as most nodes never
-    get one.
+    """Yield the routes that the cluster handles. The handlers are imported lazily on the first request, because most
+    nodes never receive a request.
 
     For `/info`, `/networks` and `/events`, these routes return only the cluster's part, and `dispatch.py` adds the
     engine's. A handler may raise `SwarmError`, which `refusals.py` maps to an HTTP status.

@@ -18,7 +18,9 @@ from swarm.http.values import HandlerResult, Headers, HttpRejection, HttpRequest
 from swarm.ports.system.machine import get_architecture
 
 PRODUCT_VERSION = f"28.0.0+swarm{swarm.__version__}"
-"""The version to report when there is no engine. Clients compare it with Docker versions, so it must not start with 0."""
+"""The product version to report when there is no engine. Clients compare it with Docker versions, so the major version
+must not be 0.
+"""
 GO_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """Go's name for each CPU architecture."""
 PING_HEADERS = (("Cache-Control", "no-cache, no-store, must-revalidate"), ("Pragma", "no-cache"))
@@ -44,8 +46,8 @@ class HandshakeHandlers:
 
     @property
     def _advertised_version(self) -> ApiVersion:
-        """The API version to advertise: ours or the engine's, whichever is lower, since clients use one version for all
-        requests.
+        """The API version to advertise, which is the lower of this server's version and the engine's. The lower version
+        is needed because clients use one version for all requests.
         """
         return min(API_VERSION_MAX, self._engine.api_version or API_VERSION_MAX)
 

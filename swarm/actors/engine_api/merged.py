@@ -42,15 +42,17 @@ from swarm.runtime.errors import SwarmError
 log = logging.getLogger(__name__)
 
 ENGINE_FALLBACK_HTTP_STATUSES = (404, 503)
-"""The HTTP statuses of a cluster response after which the request is sent to the engine instead: there is no such
-object, or this node is not a manager.
+"""The HTTP statuses that cause a request to fall back from the cluster to the engine. 404 means that the cluster has no
+such object, and 503 that this node is not a manager.
 """
 EVENTS_RETRY_DELAY_S = 1.0
 """Seconds between attempts to subscribe to cluster events while this node is not a manager."""
 TRANSLATED_NETWORK_FILTERS = ("id", "name", "driver", "scope")
-"""The network filters that a worker applies itself, because it reports these fields differently than its engine does."""
+"""The network filters that a worker applies itself instead of passing them to its engine. The worker translates these
+fields in its responses, so the engine would match against different values.
+"""
 EVENT_BUFFER_SIZE = 16
-"""The number of events buffered for a slow client before the sources are made to wait."""
+"""The number of events to buffer for a slow client. When the buffer is full, the event sources block."""
 UNSAFE_PRUNE_FILTER_REJECTION = HttpRejection(
     400,
     "label!: this filter would also remove the bridges of the cluster's networks; prune without it, or remove networks "
@@ -130,7 +132,9 @@ class MergedResponseHandlers:
         return json_response(found)
 
     async def inspect_network(self, request: HttpRequest) -> HandlerResult:
-        """Return a cluster network with its containers on this node, or else one of the engine's networks."""
+        """Return the requested cluster network, including its containers on this node. If there is no such cluster
+        network, return the engine's network instead.
+        """
         ours = await self._cluster(request)
         if isinstance(ours, Response):
             return await self._add_local_containers(request, parse_json_response(ours))
@@ -167,7 +171,9 @@ class MergedResponseHandlers:
         )
 
     async def remove_network(self, request: HttpRequest) -> HandlerResult:
-        """Remove a cluster network, or else an engine network. Refuse if standalone containers are attached to it."""
+        """Remove the requested cluster network or, if there is none, the engine's network. Refuse if standalone
+        containers are attached to the network.
+        """
         bridge = await self._bridges.find_bridge(request, unquote(request.path.rpartition("/")[2]))
         if bridge is not None and (found := await self._engine.get_json(f"/networks/{bridge.name}")):
             names = [it["Name"] for it in found["Containers"].values()]
@@ -249,7 +255,8 @@ class MergedResponseHandlers:
     async def _merge_event_streams(
         self, request: HttpRequest, cluster_result: HandlerResult, engine_response: Response
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the lines of both streams until the engine's ends or, with an `until` parameter, until both have ended.
+        """Yield the lines of the cluster's and the engine's event streams as they arrive. Stop when the engine's stream
+        ends or, if the request has an `until` parameter, when both streams have ended.
 
         The streams are read by jobs because a generator cannot own tasks: it may be abandoned at any yield.
         """
@@ -283,13 +290,13 @@ class MergedResponseHandlers:
 
 
 async def _send_lines_and_end_marker(result: HandlerResult, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send the lines of a source's final response, followed by None to mark the end."""
+    """Send the lines of an event source's final response to `sender`, followed by None to mark the end."""
     await _send_lines(result, sender)
     await sender.send(None)
 
 
 async def _send_lines(result: HandlerResult, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send a response body as complete lines. A refusal sends nothing."""
+    """Send a response body to `sender` as complete lines. If the result is an HTTP rejection, send nothing."""
     if not isinstance(result, Response):
         return
     rest = b""

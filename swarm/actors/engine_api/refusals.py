@@ -32,7 +32,9 @@ NO_SWARM_REJECTION = HttpRejection(503, "This node is not part of a swarm")
 
 @contextmanager
 def prefix_docker_error(text: str, code: ErrorCode) -> Iterator[None]:
-    """Prefix any error that has this code with Docker's message, which clients match on. Our more helpful text follows it."""
+    """Return a context manager that prefixes the message of any error that has this code with `text`. Clients match on
+    `text`, which is Docker's wording. The original, more helpful message follows it.
+    """
     try:
         yield
     except SwarmError as error:

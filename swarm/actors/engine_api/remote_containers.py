@@ -32,7 +32,9 @@ FORWARDED_OPERATIONS = frozenset({"json", "top", "logs", "stats", "changes", "ar
 ID_PREFIX_LENGTH_MIN = 12
 """The minimum length of a container ID prefix that is considered unambiguous."""
 EXEC_INSTANCES_MAX = 1000
-"""The number of recent exec instances whose node is remembered. Clients start an instance right after creating it."""
+"""The maximum number of recent exec instances for which the node is remembered. Only recent instances matter, because
+clients start an instance right after creating it.
+"""
 TASKS_SCANNED_PER_SLICE = 1000
 
 
@@ -47,8 +49,8 @@ class RemoteContainers:
     """The node of each recent exec instance, by exec ID."""
 
     async def forward_request(self, request: HttpRequest) -> HandlerResult | None:
-        """Forward a request about a task's container to its node's engine. Return None if the request is about anything
-        else.
+        """Forward a request about a task's container to the engine on the task's node. Return None if the request does
+        not concern a task's container.
         """
         parts = request.path.split("/")
         if parts[1] == "exec" and len(parts) == 4 and (node_id := self.programs.get(parts[2])) is not None:
@@ -93,7 +95,9 @@ class RemoteContainers:
         return self._backends.setdefault(node_id, EngineBackend(partial(dial_remote_engine, node, node_id)))
 
     async def find_task(self, name: str) -> Task | None:
-        """Return the running container task with this name or container ID. Return None if there is none, or on a worker."""
+        """Return the running container task with this name or container ID. Return None if there is no such task, or if
+        this node is a worker.
+        """
         manager = self.cluster.find_manager()
         if manager is None:
             return None

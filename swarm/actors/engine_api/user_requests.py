@@ -26,7 +26,9 @@ from swarm.model.text.quote import quote_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 FieldParser: TypeAlias = Callable[[Any], Any]
-"""A function that returns the value to send, or raises `ValueError` with a description of what the field must be."""
+"""A function that validates a request field and returns the value to send to the engine. If the field is invalid, the
+function raises `ValueError` with a description of the expected value.
+"""
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 """The maximum size of a JSON body, which holds at most a command line and its environment."""
@@ -87,7 +89,7 @@ _QUERY_PARSERS: Final[Mapping[str, Mapping[str, FieldParser]]] = {
         "filters": _parse_filters,
     },
 }
-"""The known parameters of each route. Routes that are not listed have none."""
+"""The parsers for the known query parameters of each route. A route that is not listed has no known parameters."""
 
 
 # --- JSON bodies -------------------------------------------------------------------------------------------------------
@@ -134,10 +136,11 @@ REGISTRY_AUTH_FIELDS: Final[Mapping[str, FieldParser]] = dict.fromkeys(
 
 
 def parse_fields(body: bytes, parsers: Mapping[str, FieldParser]) -> dict[str, Any]:
-    """Return the fields of a JSON object that have a parser, under their canonical names. Raises INVALID.
+    """Parse a JSON object, and return only the fields listed in `parsers`, under their canonical names. Raise INVALID
+    if the body is malformed.
 
-    Keys are matched case-insensitively, as in the engine. A request therefore either means the same as it would to the
-    engine, or is rejected.
+    Keys are matched case-insensitively, as in the engine. A request is therefore either interpreted as the engine would
+    interpret it, or rejected.
     """
     try:
         sent = json.loads(body or b"{}")
@@ -151,7 +154,9 @@ def parse_fields(body: bytes, parsers: Mapping[str, FieldParser]) -> dict[str, A
 
 
 def build_exec_spec(fields: Mapping[str, Any]) -> ExecSpec:
-    """Return the process that these `EXEC_CREATE_FIELDS` fields start, as `swarm exec` would request it. Raises INVALID."""
+    """Build the spec of the exec process that `swarm exec` would request, from the parsed `EXEC_CREATE_FIELDS` of a
+    Docker exec request. Raise INVALID if the fields are not valid.
+    """
     if not fields.get("Cmd"):
         raise SwarmError(ErrorCode.INVALID, "the request body has no command: Cmd must be a list of strings")
     return ExecSpec(
@@ -176,9 +181,9 @@ def _parse_field(name: str, parser: FieldParser, value: object) -> Any:
 def rebuild_request(
     request: HttpRequest, pattern: str, name: str = "", fields: Mapping[str, Any] | None = None
 ) -> HttpRequest:
-    """Return a new request for the route `pattern`, about the object `name`, with `fields` as its JSON body.
+    """Build a new engine request from the route `pattern` and the object's `name`, with `fields` as its JSON body.
 
-    Raises INVALID for a malformed parameter, and DENIED for one that needs an admin.
+    Raise INVALID if a parameter is malformed, or DENIED if a parameter is restricted to admins.
     """
     path = pattern.replace("{id}", quote(name, safe="")).replace("{name...}", quote(name, safe="/:@"))
     known = _QUERY_PARSERS.get(pattern, {})

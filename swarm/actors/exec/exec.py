@@ -56,8 +56,8 @@ log = logging.getLogger(__name__)
 
 AGENT_TIMEOUT_S = 10.0
 READ_BARRIER_TIMEOUT_S = 2.0
-"""Seconds to wait for the latest cluster state before using the local state. Exec must keep working without a leader,
-which is when it is needed most.
+"""Seconds to wait for the latest cluster state before falling back to the local state. The fallback lets exec work
+while there is no leader, which is when operators need it most.
 """
 RECORD_EXEC_TIMEOUT_S = 20.0
 STREAM_WINDOW_CHUNKS = 16
@@ -72,8 +72,8 @@ class ExecRelay(Actor):
         self._node = node
         self._find_manager = find_manager
         self._inputs: dict[str, Inlet[ExecInput]] = {}
-        """The input streams that pass through this node, by session. Each can be read once, by anyone who knows its
-        random name.
+        """The exec input streams that pass through this node, keyed by session name. Each stream can be read only once,
+        by any caller who knows the session's random name.
         """
 
     # --- requests ----------------------------------------------------------------------------------------------------
@@ -84,7 +84,7 @@ class ExecRelay(Actor):
 
     @handles(RunExecOnNode)
     def handle_relayed_exec(self, request: RunExecOnNode, turn: StreamTurn[ExecOutput]) -> None:
-        """Run an exec process for a manager, or relay the request to a node that is connected to this one."""
+        """Run an exec process at a manager's request, or relay the request to a node that is connected to this node."""
         inbox = "" if turn.caller.is_local_actor else None
 
         async def run_and_clean_up() -> None:
@@ -183,8 +183,8 @@ class ExecRelay(Actor):
         return there.stream(ReadExecInput(session), window=STREAM_WINDOW_CHUNKS)
 
     def _iter_next_hops(self, node_id: NodeId, *, is_first: bool) -> Iterator[Ref]:
-        """Yield the target node's `exec` actor if it is connected to this node, or else, on the first hop, every other
-        manager's.
+        """Yield the `exec` actors through which the target node may be reached. If the target node is connected to this
+        node, yield only its actor. Otherwise, on the first hop only, yield the actor of every other manager.
         """
         there = self._node.find_actor(node_id, "exec")
         if there is not None:
@@ -220,7 +220,9 @@ class ExecRelay(Actor):
 
     # --- events ------------------------------------------------------------------------------------------------------
     def _record_exec(self, task: Task, operation: ExecOperation, caller: Caller) -> None:
-        """Record who ran what in which task. This happens in the background, so that exec also works without a leader."""
+        """Record which caller ran which command in which task. The record is written in the background, so that exec
+        also works without a leader.
+        """
         match operation:
             case ExecSpec(command=command):
                 text = format_command(command)
@@ -276,7 +278,9 @@ def _get_first_error(errors: BaseExceptionGroup[E]) -> E:
 
 
 async def _relay_output(next_hop: Ref, request: RunExecOnNode, sink: Sink[ExecOutput]) -> bool:
-    """Relay the request and its output. Return False if the next hop has no route to the task's node and nothing has run."""
+    """Send the exec request to the next hop and relay the output to `sink`. Return False if the next hop has no route
+    to the task's node, in which case the process was not started.
+    """
     has_output = False
     try:
         async with next_hop.stream(request, window=STREAM_WINDOW_CHUNKS) as output:

@@ -1,4 +1,6 @@
-"""Runs one exec process in a local task, connecting its input and output so that neither outlives the other."""
+"""Runs one exec process in a local task and connects its input and output streams. When either stream ends, so does the
+other.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +67,9 @@ async def _run_process(process: ExecProcess, input_stream: Inlet[ExecInput], sin
 
 
 async def _forward_input(process: ExecProcess, input_stream: Inlet[ExecInput], session_scope: trio.CancelScope) -> None:
-    """Forward input to the process. The input stream ends only when the connection does, which stops the process."""
+    """Forward the client's input to the exec process. The input stream ends only when the client's connection closes,
+    and the process is then stopped.
+    """
     try:
         async for item in input_stream:
             if item.data:
@@ -83,8 +87,8 @@ async def _forward_input(process: ExecProcess, input_stream: Inlet[ExecInput], s
 
 @define(eq=False)
 class _EngineConnectionAdapter(StreamOnlyMixin):
-    """An engine connection with the interface of an exec process. Its client sends resizes and signals to the engine
-    itself.
+    """An adapter that gives an engine connection the interface of an exec process. The client sends terminal resizes
+    and signals directly to the engine, not through this adapter.
     """
 
     _stream: trio.abc.HalfCloseableStream

@@ -65,8 +65,8 @@ from swarm.wire.signer import ExternalCaPost, issue_certificate
 STORE_TIMEOUT_S = 10.0
 """The timeout for one commit. Without a quorum, a joining node gets UNAVAILABLE instead of waiting indefinitely."""
 CERTIFICATE_RECORD_ATTEMPTS_MAX = 8
-"""The maximum number of attempts to record a certificate. The node object may change between the read and the write,
-but more consecutive conflicts than this are not a coincidence.
+"""The maximum number of attempts to record a certificate. An attempt fails if the node object changes between the read
+and the write. More consecutive conflicts than this limit are unlikely to happen by chance.
 """
 NONCE_LENGTH_MIN = 16
 NONCE_LENGTH_MAX = 128
@@ -76,8 +76,8 @@ _NO_LEADER_ERROR_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER,
 _REJOIN_HINT = "to add the host again, erase its state directory and rejoin with a token"
 LABELS_MAX = 64
 LABEL_BYTES_MAX = 512
-"""The maximum combined size of a label's key and value. A join token admits a node; it must not make every manager
-store megabytes of labels.
+"""The maximum combined size of a node label's key and value. The limit keeps the holder of a join token from making
+every manager store megabytes of labels.
 """
 
 PEER_ROLES = {Role.WORKER: PeerRole.WORKER, Role.MANAGER: PeerRole.MANAGER}
@@ -97,8 +97,8 @@ class CertificateAuthorityActor(Actor):
 
     @handles(GetRootCertificate)
     def get_root_certificate(self, _request: GetRootCertificate, turn: Turn[RootCertificate]) -> None:
-        """Reply with the roots from this manager's local store. No leader is needed, because the caller verifies them
-        against the digest in its token.
+        """Reply with the root certificates from this manager's local store. No leader is needed, because the caller
+        verifies the certificates against the digest in its token.
         """
         self.answer_in_job(turn, self._read_root_certificate)
 
@@ -193,11 +193,11 @@ class CertificateAuthorityActor(Actor):
         return await self._issue_provisional_certificate(request)
 
     async def _issue_provisional_certificate(self, request: RenewExpiredCertificate) -> IssuedCertificate:
-        """Issue a certificate to this manager itself, based on its local store. The certificate is not recorded, so it
-        is short-lived.
+        """Issue a provisional certificate to this manager itself, based on its local store. The certificate is not
+        recorded in the cluster state, so it is short-lived.
 
-        If all managers were down until their certificates expired, none of them can reach another to elect a leader. A
-        provisional certificate lets them do so, and the renewer then gets a regular certificate from the leader.
+        If all managers were down until their certificates expired, they cannot connect to each other to elect a leader.
+        Provisional certificates let them connect, and the renewer then gets a regular certificate from the leader.
         """
         view = await self._read_local_view()
         cluster = _require_cluster(view)
@@ -299,8 +299,8 @@ def _require_cluster(view: StoreView) -> Cluster:
 
 
 def _list_manager_addresses(view: StoreView) -> tuple[str, ...]:
-    """Return the sorted addresses of the managers. Call this last, after any waiting, because the node needs the latest
-    list.
+    """Return the sorted addresses of the managers. Call this function after the request's last `await`, so that the
+    node receives the latest list.
     """
     return tuple(sorted(node.manager.address for node in view.nodes() if node.manager is not None))
 
@@ -339,7 +339,8 @@ def parse_join_token(text: str) -> JoinToken:
 
 
 def redeem_join_token(text: str, cluster: Cluster, now: Instant) -> tuple[PeerRole, tuple[LimitedToken, ...]]:
-    """Return the role that the token grants, and the cluster's limited tokens after this use.
+    """Redeem a join token. Return the role that the token grants, and the cluster's limited join tokens, updated to
+    account for this use.
 
     Raise INVALID if the token is malformed, or DENIED if it is not accepted. The error message says what to do.
     """

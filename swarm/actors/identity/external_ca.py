@@ -1,4 +1,4 @@
-"""Bootstraps a cluster whose root key is held by external CAs, so that no manager ever has it."""
+"""Bootstraps a cluster whose root key is held by external CAs, so that no manager ever has the key."""
 
 from __future__ import annotations
 

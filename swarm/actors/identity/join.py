@@ -147,8 +147,8 @@ def bootstrap_cluster(state: StateDir, settings: NodeSettings, *, clock: Clock, 
 
 
 def validate_root_certificate(certificate: bytes, key: bytes | None, now: float) -> bytes:
-    """Return the canonical PEM of an operator-supplied root. Raise INVALID with the reason if it cannot be a cluster's
-    root.
+    """Validate an operator-supplied root certificate and return it in canonical PEM form. Raise INVALID with the reason
+    if the certificate cannot serve as a cluster's root CA.
     """
     try:
         check_new_root(certificate, key, now)
@@ -340,8 +340,8 @@ async def _send_request(link: Link, request: Request[R], address: str) -> R:
 def _verify_issued_certificate(
     credentials: Credentials, issued: IssuedCertificate, cluster_id: str, clock: Clock
 ) -> Peer:
-    """Verify that a newly issued certificate belongs to this node, before it is stored. A failure here means a fault in
-    the cluster or a wrong clock.
+    """Verify that a newly issued certificate belongs to this node, before the certificate is stored. If verification
+    fails, either the cluster is faulty or a clock is wrong.
     """
     try:
         check_key_pair(issued.pem, credentials.key_pem)

@@ -31,7 +31,9 @@ class DiskLocked(Message):
 
 @frozen
 class TrustRoots(Message):
-    """The trust roots received from a manager. They are accepted only if one of them signed this node's own certificate."""
+    """A message with the root certificates received from a manager. The roots are accepted only if one of them signed
+    this node's own certificate.
+    """
 
     root_pem: bytes
 

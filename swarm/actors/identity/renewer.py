@@ -102,14 +102,17 @@ class Renewer(Actor):
         self._credentials = state.require_credentials()
         self._peer = parse_peer(self._credentials.certificate_pem)
         self._requested: RenewCertificateNow | None = None
-        """The role and issuer that the managers require, for as long as the certificate does not have them."""
+        """The certificate role and issuer that the managers require, or None if the current certificate already matches."""
         self._failures = 0
         self._problem = ""
         self._round = 0
-        """The number of the current wait or attempt. Results from earlier rounds are ignored."""
+        """A counter that identifies the current renewal attempt or the wait before it. Results from earlier rounds are
+        ignored.
+        """
         self._asking = False
         self._renewed_for_generation = 0
-        """The disk lock generation under which this run last obtained a certificate. Older certificates may still be valid.
+        """The disk lock generation that was current when this daemon last obtained a certificate. Older certificates
+        may still be valid.
         """
         self._jitter = entropy.uniform(0.0, 1.0)
         """The random position of the renewal within its time window. It is drawn once per certificate and once per failure.
@@ -135,7 +138,9 @@ class Renewer(Actor):
 
     @handles(DiskLocked)
     def handle_disk_locked(self, _message: DiskLocked, _turn: Turn[None]) -> None:
-        """Replace the certificate immediately if its key predates the disk's lock."""
+        """Replace the certificate immediately if its private key was created before the disk was locked with the
+        current unlock key.
+        """
         if self._needs_new_key():
             self._failures = 0
             if not self._asking:
@@ -161,7 +166,7 @@ class Renewer(Actor):
         return RenewalView(Instant(self._peer.expires_at), self._failures, self._problem)
 
     def _start_renewal_attempt(self, round: int) -> None:
-        """Start an attempt if one is due, and otherwise schedule another wait."""
+        """Start a renewal attempt if renewal is due. Otherwise schedule another wait."""
         if round != self._round or self._asking:
             return
         if self._compute_wait_s() > 0 and not self._failures:
@@ -205,8 +210,8 @@ class Renewer(Actor):
         self._schedule_renewal_attempt()
 
     def _finish_revocation(self, generation: int, error: SwarmError | None) -> None:
-        """Record that the disk lock now also protects this node's certificate, or schedule a retry if the revocation
-        failed.
+        """Handle the result of revoking this node's older certificates. On success, record that the disk lock now also
+        protects this node's certificate. On failure, schedule a retry.
         """
         self._asking = False
         try:
@@ -230,13 +235,17 @@ class Renewer(Actor):
         self._log(text)
 
     def _needs_new_key(self) -> bool:
-        """Return True if the key of this manager's certificate may have been on the disk before its current lock."""
+        """Return True if this manager's private key may have been stored on disk before the disk was locked with the
+        current unlock key.
+        """
         vault = self._state.vault
         is_old = vault.needs_new_certificate and self._renewed_for_generation != vault.lock.generation
         return is_old and self._peer.role is PeerRole.MANAGER
 
     def _is_revocation_due(self) -> bool:
-        """Return True if revoking the older certificates is the only step left for the current disk lock."""
+        """Return True if the certificate has been replaced since the disk was last locked, but the older certificates
+        have not been revoked yet.
+        """
         vault = self._state.vault
         is_left = (
             vault.needs_new_certificate

@@ -28,7 +28,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.signer import make_external_ca_post
 
 OVERRIDABLE_OPTIONS = ("hostname", "generic", "refuses", "docker_socket", "docker_group", "docker_mounts", "http")
-"""The options that replace the stored value of the same name and have no other effect."""
+"""The names of the startup options that simply replace the stored setting of the same name, with no other effect."""
 
 
 async def establish_identity(
@@ -145,7 +145,9 @@ def _copy_addresses(file: NodeFile, stored_file: NodeFile) -> NodeFile:
 
 
 def _apply_options(config: NodeConfig, stored_file: NodeFile) -> NodeFile:
-    """Return the stored node file with this start's options applied. A new listen address resets the advertised address."""
+    """Return the stored node file with the current startup options applied. A new listen address resets the advertised
+    address.
+    """
     _check_first_start_options(config, stored_file)
     file = evolve(
         stored_file, **{name: value for name in OVERRIDABLE_OPTIONS if (value := getattr(config, name)) is not None}

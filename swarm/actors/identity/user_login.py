@@ -1,4 +1,4 @@
-"""Logs a user in from a host outside the cluster, and renews their certificate as they use it.
+"""Logs a user in from a host outside the cluster, and renews the user's certificate while it is in use.
 
 As with a join, no secret is sent to a manager until its root has been checked against the token's digest. The private
 key is generated locally and never leaves this host.
@@ -37,8 +37,8 @@ from swarm.wire.routing.links import open_links
 from swarm.wire.websocket.net import open_net
 
 RENEWAL_TIMEOUT_S = 10.0
-"""Seconds that a command waits for a renewed certificate. After that it continues with the old one, which is still
-valid for days.
+"""Seconds that a command waits for a renewed certificate. After this timeout, the command continues with the old
+certificate, which is still valid for days.
 """
 
 

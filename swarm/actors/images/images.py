@@ -65,7 +65,7 @@ REPLICA_TRANSFER_TIMEOUT_S = 600.0
 RECORDED_ERRORS_MAX = 1_000
 STORE_WATCH_WINDOW = 64
 UNUSED_IMAGE_REPORT_TIMEOUT_S = 15.0
-"""Seconds that a node has to report its unused images. Its transfer process may have to start first."""
+"""Seconds that a node has to report its unused images. The timeout allows for the node's transfer process to start first."""
 
 
 LOGIN_COMMAND_TIMEOUT_S = 60.0
@@ -84,11 +84,15 @@ class ImagesActor(OperatorApiActor):
         self._errors: dict[tuple[str, NodeId], str] = {}
         self._tickets = 0
         self._reports: dict[int, UnusedImageReports] = {}
-        """The reports that each `prune --all` in progress is collecting from the nodes, by ticket."""
+        """The reports of unused images that are being collected from the nodes, keyed by the ticket number of each
+        `prune --all` request in progress.
+        """
         self._removed: tuple[str, ...] = ()
         """The IDs of the removed nodes, sorted."""
         self._uninformed: dict[NodeId, None] = {}
-        """The followers that have not been sent the current `_removed`."""
+        """The nodes that subscribe to this actor's image requests and have not yet been sent the current list of
+        removed nodes.
+        """
 
     async def on_start(self) -> None:
         """Start maintaining image replicas, renewing registry credentials and watching for removed nodes."""
@@ -99,7 +103,7 @@ class ImagesActor(OperatorApiActor):
     # --- removed nodes ---------------------------------------------------------------------------------------------
     @handles(Committed)
     def track_removed_nodes(self, committed: Committed, _turn: Turn[None]) -> None:
-        """Send the list of removed nodes to all followers when it changes."""
+        """Send the list of removed nodes to all subscribed nodes whenever the list changes."""
         cluster = committed.view.cluster
         removed = () if cluster is None else tuple(sorted(cluster.removed_nodes))
         if removed != self._removed:
@@ -107,7 +111,9 @@ class ImagesActor(OperatorApiActor):
             self._send_removed_nodes()
 
     def _send_removed_nodes(self) -> None:
-        """Send the list to the followers that lack it. Those whose stream is full get it with the next call."""
+        """Send the list of removed nodes to the subscribed nodes that do not have it yet. A subscriber whose stream is
+        full gets the list on the next call.
+        """
         order = api.ImageInstructions(removed_nodes=self._removed)
         for node in [*self._uninformed]:
             if not self._removed or node not in self._followers or self._send_image_instructions(node, order):
@@ -321,7 +327,7 @@ class ImagesActor(OperatorApiActor):
 
     @handles(api.PruneImages)
     def prune(self, request: api.PruneImages, turn: Turn[tuple[api.PrunableImage, ...]]) -> None:
-        """Tell all nodes to delete the distributed images that they need not keep."""
+        """Tell all nodes to delete the distributed images that they no longer need to keep."""
 
         def build_reply(view: StoreView) -> tuple[api.PrunableImage, ...]:
             found = self._find_prunable_images(view)
@@ -351,7 +357,8 @@ class ImagesActor(OperatorApiActor):
     async def _prune_all(self, plan_only: bool) -> api.UnusedImages:
         """Collect each node's unused images, and have the nodes delete them unless `plan_only` is set.
 
-        The view may be stale after the wait for the reports, so only node names are read from it then.
+        The store view may be stale once the reports have arrived, so from then on it is used only to look up node
+        names.
         """
         view = await self._read_latest_view()
         needs = find_image_consumers(view)
@@ -383,7 +390,7 @@ class ImagesActor(OperatorApiActor):
 
     @handles(api.FindNeededImages)
     def find_needed_images(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
-        """Reply with the node's image references that a service revision needs."""
+        """Reply with the subset of the requested image references that some service revision needs."""
         self._serve_read(turn, False, lambda view: tuple(sorted(filter_needed_references(view, request.references))))
 
 
@@ -397,8 +404,8 @@ class UnusedImageReports:
 
 
 async def run_renewal_command(host: str, login: RegistryLogin) -> RegistryLogin:
-    """Run the renewal command and return the credentials with the password that it prints. Raises PRECONDITION with the
-    command's error output.
+    """Run the command that renews registry credentials, and return the credentials with the password that the command
+    prints. If the command fails, raise PRECONDITION with its error output.
     """
     why = f"timed out after {LOGIN_COMMAND_TIMEOUT_S:g} s"
     with trio.move_on_after(LOGIN_COMMAND_TIMEOUT_S):

@@ -52,7 +52,9 @@ CLEANUP_CHECK_INTERVAL_S = 600.0
 CLEANUP_INTERVAL_S = 6 * 3600.0
 """Seconds between cleanups while the disk is not full. Each cleanup wakes the transfer process."""
 UNUSED_IMAGE_RETENTION_S = 7 * 86_400.0
-"""Seconds for which an image that no revision needs is kept. On a full disk it is deleted at once."""
+"""Seconds to keep an image after no service revision needs it anymore. If the disk is full, the image is deleted
+immediately.
+"""
 INSTRUCTION_STREAM_WINDOW = 64
 REFRESH_INTERVAL_S = 20.0
 """Seconds between checks of which images the engine still has."""
@@ -89,12 +91,12 @@ class NodeImages:
         self._is_wanted = trio.Event()
         self._started = trio.Event()
         self._held: dict[str, tuple[HostedImage, str]] = {}
-        """The images that this node serves, each with its id in the engine, by digest."""
+        """The images that this node serves, keyed by digest. Each value pairs the image with its ID in the engine."""
         self._unused: dict[str, float] = {}
         """The Unix time at which each image was last needed, by digest."""
         self._is_full = False
         self._port = 0
-        """The port on which the transfer process listens for other nodes; 0 until it has reported it."""
+        """The port on which the transfer process listens for other nodes, or 0 until the process has reported its port."""
         self._removed_nodes: tuple[str, ...] = ()
         """The latest list of removed nodes from the leader."""
 
@@ -117,7 +119,7 @@ class NodeImages:
             await trio.sleep(RESTART_DELAY_S)
 
     async def _run_refresh_loop(self) -> None:
-        """Keep the process's certificate and the node's description up to date."""
+        """Keep the transfer process's certificate and the node's description up to date."""
         await self._started.wait()
         used = self._node.credentials
         while True:
@@ -216,8 +218,8 @@ class NodeImages:
             await self._refresh_served_images()
 
     async def _prune_all(self, instructions: ImageInstructions) -> None:
-        """Run this node's part of `swarm image prune --all`: report all unused images to the leader, whatever their
-        origin, and delete them if the request says so.
+        """Run this node's part of `swarm image prune --all`. Report all unused images to the leader, regardless of
+        their origin, and delete them if the leader's instructions say so.
         """
         held = {id: digest for digest, (_, id) in self._held.items()}
         found = await self.ask_transfer(transfer.ListUnusedImages())
@@ -314,7 +316,9 @@ class NodeImages:
         )
 
     async def _find_nodes_with_image(self, digest: str, name: str = "") -> ImageHolders | None:
-        """Ask the leader which nodes have an image. Return None if no leader responds, or if it runs an older release."""
+        """Ask the leader which nodes have an image. Return None if no leader responds, or if the leader runs an older
+        release.
+        """
         try:
             return await self._send_leader_request(FindImage(digest, name))
         except SwarmError as error:

@@ -33,7 +33,9 @@ log = logging.getLogger(__name__)
 STORE_WATCH_REQUEST = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE}))
 STORE_WATCH_WINDOW = 64
 LINK_CLOSE_DELAY_S = 1.0
-"""Seconds to wait before closing a link, so that in-flight replies and Raft's notice of the member's removal still arrive."""
+"""Seconds to wait before closing a link. The delay lets the peer receive in-flight replies and the Raft message that
+announces its removal.
+"""
 
 
 class PeerAdmission(Actor):
@@ -78,10 +80,11 @@ class PeerAdmission(Actor):
             self.job(self._close_links_of_demoted_nodes, view, demoted)
 
     def _close_changed_user_links(self, users: Sequence[User]) -> None:
-        """Close the links of users whose permissions have changed. Each new call is authorized anyway, but open streams
-        would continue.
+        """Close the links of users whose permissions have changed. New calls are always authorized against the current
+        permissions, but streams that are already open would otherwise continue.
 
-        Complete states are compared, because a lagging manager receives a snapshot without the intermediate changes.
+        The full user lists are compared, because a lagging manager receives a snapshot without the intermediate
+        changes.
         """
         before, self._rights = self._rights, {person.name: _extract_permissions(person) for person in users}
         changed = {name for name, rights in before.items() if rights != self._rights.get(name)}
@@ -96,8 +99,8 @@ class PeerAdmission(Actor):
         await self._listener.tell(CloseLinks(node_ids, NODE_REMOVED_MESSAGE))
 
     async def _close_links_of_demoted_nodes(self, view: StoreView, node_ids: list[NodeId]) -> None:
-        """Close the links of demoted nodes that are still workers. A starting manager replays old demotions, which may
-        have been reversed since.
+        """Close the links of demoted nodes, provided that the nodes are still workers. The role is checked again
+        because a starting manager replays old demotions, which may have been reversed since.
         """
         await trio.sleep(LINK_CLOSE_DELAY_S)
         workers = tuple(id for id in node_ids if (node := view.node(id)) is not None and node.role is Role.WORKER)

@@ -27,19 +27,19 @@ class ManagerHandle:
     end: trio.Event = field(factory=trio.Event)
     """An event that is set to shut the scope down gracefully."""
     removed: Callable[[], None] = field(default=lambda: None)
-    """A callback that is called once when the other Raft members have removed this one."""
+    """A callback that is called once when this manager has been removed from the Raft cluster by the other members."""
     locked: Callable[[], None] = field(default=lambda: None)
     """A callback that is called when the disk is locked with a new key, so that the node gets a new certificate."""
     moved: bool = False
-    """Whether the scope was closed because the host's address changed. If so, it is reopened."""
+    """Whether the manager scope was closed because the host's address changed. If so, the scope is reopened."""
     has_unrecorded_force: bool = False
-    """Whether this run forced a new cluster and the audit log has no record of that yet."""
+    """Whether this manager was started with `--force-new-cluster` and that fact has not been written to the audit log yet."""
     note: str = ""
-    """A status note about this run for the operator."""
+    """A note for the operator about the status of this manager since its last start."""
     context: ManagerContext | None = None
     leadership: Leadership | None = None
     ready: trio.Event = field(factory=trio.Event)
-    """An event that is set once this manager knows a leader."""
+    """An event that is set once this manager knows which member is the leader."""
 
     def restart_for_new_address(self) -> None:
         """Close the scope so that it restarts as the same Raft member at a new address."""

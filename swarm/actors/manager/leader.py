@@ -48,8 +48,8 @@ a planner.
 
 @frozen
 class LeaderActorDefinition:
-    """The definition of a leader-only actor: its name, its factory for a given term, and whether peers can reach it by
-    name.
+    """The definition of an actor that runs only on the leader. It holds the actor's name, a factory that creates the
+    actor for a given Raft term, and whether peers can reach the actor by name.
     """
 
     name: str
@@ -112,8 +112,8 @@ def clean_up_leader(manager: ManagerContext) -> None:
 
 
 async def write_bootstrap_objects(manager: ManagerContext, term: int) -> None:
-    """Write the cluster object and the leader's node if this is the first leader of a new cluster. Later leaders find
-    them in the store.
+    """Write the cluster object and the leader's node object to the store if this is the first leader of a new cluster.
+    Later leaders find these objects already stored.
     """
     view = await manager.store.ask(ReadBarrier(), timeout_s=STORE_REQUEST_TIMEOUT_S)
     group = tuple(_build_bootstrap_changes(view, manager))

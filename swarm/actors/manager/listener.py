@@ -1,5 +1,5 @@
-"""Listens on a manager's network port, and accepts connections through `ports.network` as links whose calls go to the
-router.
+"""Listens on a manager's network port through `ports.network`. Each accepted connection becomes a link whose calls go
+to the router.
 
 The listener also closes the links of nodes that were removed or whose role has changed. An outdated certificate remains
 valid until it expires, but a link does not have to stay open that long.
@@ -20,8 +20,8 @@ from swarm.runtime.turn import Turn
 from swarm.wire.routing.links import Links
 
 PENDING_CONNECTIONS_MAX = 256
-"""The maximum number of connections that have not sent their Hello. Further ones wait in the kernel's accept queue, for
-at most a second behind silent connections.
+"""The maximum number of connections that have not sent their Hello message yet. Additional connections wait in the
+kernel's accept queue. Connections that stay silent delay them by at most a second.
 """
 
 

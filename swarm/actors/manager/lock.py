@@ -90,8 +90,8 @@ class DiskLock(Actor):
         return lock
 
     async def _finish_data_key_rotation(self) -> None:
-        """Re-encrypt the log with the newest data key if older keys exist. No further key is added until this succeeds,
-        however long disk writes fail.
+        """Finish a data key rotation by re-encrypting the Raft log with the newest data key, if older keys still exist.
+        No new data key is added until this step succeeds, even if disk writes keep failing for a long time.
         """
         keys = self._state.ensure_data_keys(self._entropy)
         if len(keys) > 1:

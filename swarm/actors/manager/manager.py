@@ -75,7 +75,9 @@ LEADER_START_RETRY_DELAY_S = 1.0
 ADDRESS_RETRY_DELAY_S = 0.5
 """Seconds between attempts to announce a changed address."""
 LEADER_CHECK_INTERVAL_S = 10.0
-"""Seconds between checks for a leader. If there is none, this member asks the others whether it is still a member."""
+"""Seconds between checks that the cluster has a leader. If it has none, this manager asks the other managers whether it
+is still a Raft member.
+"""
 STATUS_TIMEOUT_S = 5.0
 OLDER_MANAGERS_WAIT_S = 30.0
 REMOTE_ACTOR_NAMES = (
@@ -113,9 +115,10 @@ async def _cancel_on_shutdown(handle: ManagerHandle, scope: trio.CancelScope) ->
 
 
 async def _transfer_leadership(manager: ManagerContext) -> None:
-    """Transfer leadership to another manager before this one stops.
+    """Transfer leadership to another manager before this manager stops.
 
-    Clients then do not have to wait for an election, and still receive the results of their requests.
+    With the transfer, clients do not have to wait for an election, and they still receive the results of their
+    requests.
     """
     try:
         status: RaftStatusView = await manager.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
@@ -192,7 +195,9 @@ async def _diagnose_missing_leader(manager: ManagerContext, handle: ManagerHandl
 
 
 async def _rejoin_as_new_member(manager: ManagerContext, handle: ManagerHandle) -> bool:
-    """Ask the leader to remove this member and add its node under a new Raft ID. Return True on success."""
+    """Ask the leader to remove this Raft member and then add the same node again under a new Raft ID. Return True on
+    success.
+    """
     return await _request_raft_join(manager.node, handle, RaftId(0)) is not None
 
 
@@ -252,12 +257,12 @@ async def _join_raft(node: NodeContext, handle: ManagerHandle) -> JoinRaftResult
 
 
 async def _request_raft_join(node: NodeContext, handle: ManagerHandle, raft_id: RaftId) -> JoinRaftResult | None:
-    """Ask each known manager once to add this node to Raft. Return None if all fail.
+    """Ask each known manager once to add this node to Raft. Return the result, or None if every request fails.
 
     If the member `raft_id` has been removed, the reply carries a different ID.
     """
     refusals: dict[str, str] = {}
-    """The first manager that returned each error, so that the operator sees every error only once."""
+    """A mapping from each error to the first manager that returned it, so that the operator sees each error only once."""
     for address in node.file.managers:
         try:
             link = await node.links.get_or_dial(address, timeout_s=LEADER_DIAL_TIMEOUT_S)
@@ -416,8 +421,8 @@ class _LeaderScopeRunner:
         self._ended = trio.Event()
 
     async def run(self) -> None:
-        """Run the leader scope until it is stopped. Startup is retried if it fails, which happens when leadership is
-        being lost again or disk writes fail.
+        """Run the leader scope until it is stopped. If the scope fails to start, retry. Startup fails when this manager
+        is already losing leadership or when disk writes fail.
         """
         try:
             with self._cancel:

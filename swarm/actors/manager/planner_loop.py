@@ -39,16 +39,18 @@ M = TypeVar("M")
 log = logging.getLogger("swarm.control_loop")
 
 STORE_WATCH_WINDOW = 256
-"""The number of batches by which the store may be ahead of the loop. Beyond that, everything is replanned, which costs
-about as much as catching up.
+"""The maximum number of committed store batches that the planner loop may lag behind. If the loop lags further, it
+replans everything, which costs about as much as catching up.
 """
 WAKEUP_CHECK_INTERVAL_MAX_S = 10.0
-"""The maximum time between checks for due wakeups. It is limited because the wall clock may jump."""
+"""The maximum number of seconds between checks for due wakeups. The interval is capped because the wall clock may jump."""
 IMMEDIATE_RETRIES_MAX = 3
-"""The number of consecutive refusals that are replanned without a delay. They only mean that another change won the race."""
+"""The number of consecutive times that rejected transactions are replanned without a delay. An occasional rejection
+only means that a concurrent change was committed first.
+"""
 REFUSAL_BACKOFF_MIN_S = 0.05
-"""The initial backoff after repeated refusals. It doubles each time, so that a planner that is always refused does not
-flood the log.
+"""The initial backoff, in seconds, after the store repeatedly rejects a planner's transactions. The backoff doubles
+each time, so that a planner that is always rejected does not flood the log.
 """
 REFUSAL_BACKOFF_MAX_S = 5.0
 
@@ -58,16 +60,16 @@ BUG_BACKOFF_MAX_S = 60.0
 FAILURE_HISTORY_RESET_S = 3600.0
 """Seconds without a failure after which the failure history is reset."""
 UNTHROTTLED_QUARANTINES_MAX = 100
-"""The number of objects that can be quarantined before restarts are delayed. More than this suggests a common cause,
-and each one costs two full restarts.
+"""The number of objects that can be quarantined before planner restarts are delayed. A higher number of failing objects
+suggests a common cause, and quarantining each object costs two full planner restarts.
 """
 QUARANTINE_DELAY_S = 0.1
 
 
 @frozen
 class _ProposalFinished(Message):
-    """The outcome of a proposal. `results` is None if the outcome is unknown. `keys` includes the keys that the plan
-    deferred.
+    """A message with the outcome of a planner's proposal. `results` is None if the outcome is unknown. `keys` includes
+    the keys that the plan deferred.
     """
 
     keys: tuple[str, ...]
@@ -106,8 +108,8 @@ class ControlLoop(Actor, Generic[M]):
         self._meter = PlannerMeter() if meter is None else meter
         self._quarantined: set[str] = set()
         self._suspects: set[str] = set()
-        """The objects on which the planner has failed once. They are not quarantined yet, since the cause may have been
-        a lack of memory.
+        """The objects on which the planner has failed once. They are not quarantined yet, since the process may simply
+        have run out of memory.
         """
         self._failures = 0
         """The number of failures that could not be attributed to an object."""
@@ -117,12 +119,14 @@ class ControlLoop(Actor, Generic[M]):
         self._view: StoreView | None = None
         self._memory: M
         self._memory_before: M
-        """The planner's memory before the last plan. It is restored when the outcome of a proposal is unknown."""
+        """The planner's internal state as it was before the last plan. This state is restored when the outcome of a
+        proposal is unknown.
+        """
         self._dirty: dict[str, None] = {}
         """The keys to plan, as an ordered set. They are planned in the order in which they were marked."""
         self._proposing = False
         self._continuing = False
-        """Whether a turn is already scheduled for the next slice."""
+        """Whether an actor turn has already been scheduled to plan the next batch of keys."""
         self._halted = False
         self._refusals = 0
         self._wakes = WakeupQueue(self._compute_clock_offset_s())
@@ -154,12 +158,14 @@ class ControlLoop(Actor, Generic[M]):
             self._plan_slice()
 
     def _plan_next_slice(self) -> None:
-        """Plan the next slice, now that the event loop's other tasks have had a chance to run."""
+        """Plan the next batch of keys, now that the event loop's other tasks have had a chance to run."""
         self._continuing = False
         self._plan_slice()
 
     def _handle_due_wakeups(self) -> None:
-        """Mark the keys whose wakeup is due, and plan. If the wall clock was set back, all wakeups are due."""
+        """Mark the keys whose wakeup time has arrived as dirty, and plan them. If the wall clock was set back, all
+        wakeups are treated as due.
+        """
         self._armed = None
         self._mark_dirty(self._wakes.take_due(self._clock.now(), self._compute_clock_offset_s()))
         self._arm_timer()
@@ -257,8 +263,8 @@ class ControlLoop(Actor, Generic[M]):
             self._restart_after(0.0)
 
     def _ends_outdated_task(self, event: Event) -> bool:
-        """Return True if the event ends a task of an earlier revision. The planner may have failed on that revision and
-        not on the current one.
+        """Return True if the event ends a task from an earlier service revision. Such an event matters because the
+        planner's failure may have been caused by that revision and not by the current revision.
         """
         before, after = event.before, event.after
         if not isinstance(before, Task) or before.status.state.is_terminal or self._view is None:
@@ -284,7 +290,7 @@ class ControlLoop(Actor, Generic[M]):
             self._handle_planner_failure(bug)
 
     def _plan_slice(self) -> None:
-        """Plan one bounded slice of keys, if any are dirty and no proposal or restart is in progress."""
+        """Plan one bounded batch of dirty keys. Do nothing if no key is dirty, or if a proposal or restart is in progress."""
         self._meter.backlog = len(self._dirty)
         if self._proposing or self._continuing or self._halted or self._is_restarting:
             return
@@ -362,8 +368,8 @@ class ControlLoop(Actor, Generic[M]):
 
 
 def _is_external_change(event: Event) -> bool:
-    """Return True if something other than a planner changed the object. Planners write to a service too, to store its
-    progress.
+    """Return True if something other than a planner changed the object. The distinction is needed because planners also
+    write to a service, to store its progress.
     """
     before, after = event.before, event.after
     if event.kind is Kind.SERVICE and isinstance(before, Service) and isinstance(after, Service):

@@ -1,5 +1,5 @@
-"""Implements the leader's `rebalancer` actor, which moves tasks to nodes that became available later, on request or
-automatically.
+"""Implements the leader's `rebalancer` actor, which moves tasks to nodes that became available after the tasks were
+placed. Moves happen on request or automatically.
 
 `plan/rebalance.py` decides on the moves, and the planners carry them out. Automatic moves wait until nothing else is
 moving, and are rate-limited by a history in this leader's memory.

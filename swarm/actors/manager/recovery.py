@@ -26,7 +26,9 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 1.0
 STATUS_TIMEOUT_S = 5.0
 FORCE_NEW_CLUSTER_HINT = "`swarm stop`, then `swarm up --force-new-cluster`"
-"""The commands with which an operator accepts the loss and continues from what a log still holds."""
+"""The commands that an operator runs to accept the loss of writes and continue from the entries that remain in a
+manager's log.
+"""
 
 
 async def recover_member(manager: ManagerContext, handle: ManagerHandle, rejoin: Callable[[], Awaitable[bool]]) -> None:

@@ -40,11 +40,13 @@ class RestoreResult:
 
     node: NodeFile
     forgotten: tuple[str, ...]
-    """The names of the managers at the time of the backup."""
+    """The names of the nodes that were managers when the backup was taken."""
     services: int
     workers: int
     is_locked: bool
-    """Whether the cluster's managers are locked. The restored manager does not ask for a key yet."""
+    """Whether the cluster has manager autolock enabled. Even if so, the restored manager does not ask for the unlock
+    key yet.
+    """
     users: tuple[User, ...] = ()
     """The users in the backup, sorted by name. Their logins are no longer valid."""
 
@@ -101,7 +103,9 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
 
 
 async def _write_initial_log(log_store: LogStore, store: Store, member: Member) -> None:
-    """Write the Raft log of a cluster that has the state in `store` and `member` as its only member."""
+    """Write the initial Raft log for a restored cluster. The log holds the state in `store`, and lists `member` as the
+    only Raft member.
+    """
     try:
         if not (await log_store.open()).is_empty:  # An existing log is left over from an interrupted restore.
             await log_store.erase()

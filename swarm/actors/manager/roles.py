@@ -40,8 +40,8 @@ RETRY_DELAY_S = 1.0
 REQUEST_TIMEOUT_S = 20.0
 BUG_BACKOFF_MAX_S = 60.0
 NEW_MANAGER_PROPAGATION_DELAY_S = 5.0
-"""Seconds that nodes are given to learn of a new manager before it may become the only one. A node that is between
-sessions needs several seconds.
+"""Seconds that nodes are given to learn of a new manager before that manager may become the only manager. A node that
+is currently reconnecting needs several seconds.
 """
 STORE_WATCH_REQUEST = WatchStore(frozenset({Kind.NODE}))
 STORE_WATCH_WINDOW = 64
@@ -146,8 +146,8 @@ def list_known_members(status: RaftStatusView) -> tuple[RaftMemberSummary, ...]:
 
 
 def _list_changed_nodes(committed: Committed) -> list[Node] | None:
-    """Return the nodes that the batch changed, or None if all must be checked because the watch has just started or a
-    node was removed.
+    """Return the nodes that a committed batch changed. Return None if all nodes must be checked, either because the
+    store watch has just started or because a node was removed.
     """
     if committed.is_initial:
         return None

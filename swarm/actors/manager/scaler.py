@@ -1,5 +1,5 @@
-"""Implements the leader's `scaling` actor, which has nodes measure task usage and sets the replica counts of autoscaled
-services.
+"""Implements the leader's `scaling` actor, which asks nodes to measure task usage and sets the replica counts of
+autoscaled services.
 
 `plan/autoscale.py` makes the decisions. Metric samples and their history are kept in this leader's memory, and
 decisions in the store.
@@ -34,7 +34,7 @@ FIRST_SAMPLES_WAIT_S = 0.7
 notified, and a few milliseconds to measure.
 """
 SERVICES_PER_REQUEST_MAX = 1_000
-"""The maximum number of services in one request."""
+"""The maximum number of services in one request for resource usage."""
 
 
 class Scaler(Actor):
@@ -47,15 +47,15 @@ class Scaler(Actor):
         self._term = term
         self._histories: dict[ServiceId, ScaleHistory] = {}
         self._failed_services: set[ServiceId] = set()
-        """The services for which a bug has already been logged."""
+        """The services for which an unexpected autoscaling exception has already been logged."""
 
     async def on_start(self) -> None:
         self.job(self._run_autoscaler)
 
     @handles(GetUsage)
     def get_usage(self, request: GetUsage, turn: Turn[tuple[TaskUsage, ...]]) -> None:
-        """Reply immediately if the services are already being measured, and otherwise once the first samples may have
-        arrived.
+        """Reply with the resource usage of the services' tasks. If the services are already being measured, reply
+        immediately. Otherwise wait briefly for the first samples to arrive.
         """
         asked = frozenset(request.services[:SERVICES_PER_REQUEST_MAX])
         is_new = self._usages.watch(asked, self._clock.monotonic())

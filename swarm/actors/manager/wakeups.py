@@ -9,11 +9,13 @@ from heapq import heappop, heappush
 from swarm.model.ids import Instant
 
 CLOCK_JUMP_THRESHOLD_S = 1.0
-"""The wall clock is considered to have been set back if it has lost more than this many seconds against the monotonic
-clock.
+"""The threshold for detecting that the wall clock was set back: the number of seconds by which it must have fallen
+behind the monotonic clock.
 """
 STALE_HEAP_ENTRIES_MARGIN = 64
-"""The number of stale heap entries, beyond the number of valid ones, that triggers a rebuild of the heap."""
+"""The margin that triggers a rebuild of the wakeup heap. The heap is rebuilt when its stale entries outnumber its valid
+entries by this amount.
+"""
 
 
 class WakeupQueue:

@@ -45,11 +45,13 @@ from swarm.ports.network.dns_net import DnsRequest
 REVERSE_SUFFIX = ".in-addr.arpa"
 REVERSE_SUFFIX_IPV6 = ".ip6.arpa"
 UPSTREAM_TIMEOUT_S = 3.5
-"""The total timeout for all upstream resolvers, in seconds. C libraries time out after 5 s and should get a failure
-reply before then.
+"""The total timeout for all upstream resolvers, in seconds. The DNS clients in C libraries time out after 5 seconds and
+should get a failure reply before then.
 """
 SHORT_UPSTREAM_TIMEOUT_S = 0.5
-"""A short upstream timeout, in seconds, that suffices for a healthy resolver that does not have to query distant servers."""
+"""A short timeout for upstream DNS queries, in seconds. It is enough for a healthy resolver to answer without querying
+distant servers.
+"""
 _SHORT_ID_PATTERN = re.compile(r"[0-9a-f]{12}\Z")
 _IPV6_GROUP_DIGITS = 4
 """The number of hexadecimal digits in one group of an IPv6 address."""
@@ -58,7 +60,7 @@ _IPV6_GROUP_DIGITS = 4
 def make_reverse_reply(
     request: DnsRequest, question: DnsQuestion, networks: Sequence[NodeNetwork], names: NameTable
 ) -> bytes | None:
-    """Return the reply to a reverse lookup of an address in one of these networks; None for any other question."""
+    """Return the reply to a reverse DNS lookup of an address on one of the given networks. Return None for any other query."""
     address = _parse_reverse_name(question.name)
     for place in networks if address else ():
         if any(subnet and ip_address(address) in ip_network(subnet) for subnet in (place.subnet, place.subnet_ipv6)):
@@ -117,11 +119,11 @@ def is_client_dependent(names: NameTable, networks: Iterable[str], name: str) ->
 
 
 def is_external_host(question: DnsQuestion, reply: bytes) -> bool:
-    """Return True if an upstream reply shows that an external host has the name.
+    """Return True if an upstream DNS reply shows that the queried name belongs to an external host.
 
-    An empty reply to an A query does not count, because service names such as `app` and `shop` are also top-level
-    domains. An empty reply to any other query type does count. Otherwise, a query for an external host without IPv6
-    would return the IPv6 address of the service with the same name.
+    An empty reply to an A query is not such evidence, because service names such as `app` and `shop` are also top-level
+    domains. An empty reply to any other query type is treated as evidence. Otherwise, a query for an external host
+    without IPv6 would return the IPv6 address of the service with the same name.
     """
     return get_response_code(reply) == ResponseCode.OK and (
         question.type != RecordType.A or bool(parse_addresses(reply, question.type))
@@ -136,8 +138,8 @@ def is_known_name(names: NameTable, networks: Iterable[str], name: str) -> bool:
 def plan_upstream_query(
     question: DnsQuestion | None, networks: Sequence[NodeNetwork], *, is_client_known: bool, is_on_other_network: bool
 ) -> tuple[float, ResponseCode]:
-    """Return the upstream timeout in seconds and the fallback response code for a name that is on none of the
-    container's `networks`.
+    """Decide how to handle a query for a name that exists on none of the container's `networks`. Return the upstream
+    timeout in seconds and the fallback response code.
 
     `is_on_other_network` means that the container may be on another network that has the name. In that case a plain
     service name must not wait for upstream. A dotted name may be an alias that shadows a public name, which containers
@@ -194,8 +196,8 @@ def expand_search_domains(question: DnsQuestion, domains: Iterable[str]) -> list
 
 
 def make_search_domain_reply(request: DnsRequest, question: DnsQuestion, name: str, upstream_reply: bytes) -> bytes:
-    """Build the reply for a short name from `upstream_reply`, which answers its qualified form `name`. The reply may
-    contain no addresses.
+    """Build the DNS reply for an unqualified name. `name` is that name with a search domain appended, and
+    `upstream_reply` is the upstream answer for `name`. The resulting reply may contain no addresses.
     """
     addresses = parse_addresses(upstream_reply, question.type)
     bytes_max = TCP_BYTES_MAX if request.by_tcp else question.udp_bytes_max

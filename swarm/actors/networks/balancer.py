@@ -36,18 +36,18 @@ class _BalancedNetwork:
 
     reconciler: Reconciler[None, ExecutorError]
     wanted: frozenset[str] = frozenset()
-    """The virtual IPs covered by the last operation, including those that refuse connections."""
+    """The virtual IPs that the last update tried to configure, including virtual IPs that refuse connections."""
     addresses: frozenset[str] = frozenset()
     """The virtual IPs that this node currently serves."""
     empty: dict[str, trio.CancelScope | None] = field(factory=dict)
-    """The virtual IPs that have no tasks, each with the timer after which connections are refused, or None once it has
-    fired.
+    """The virtual IPs that have no tasks. Each maps to the timer after which connections are refused, or to None once
+    that timer has fired.
     """
 
 
 class BalancerActor(Actor):
-    """The actor that serves the virtual IPs of each network in `table`, starting with the first `ServicesChanged` for
-    that network.
+    """The actor that serves the virtual IPs of each network in `table`. It starts serving a network when it receives
+    the first `ServicesChanged` message for that network.
     """
 
     def __init__(self, balancing: LoadBalancing, table: NameTable, entropy: Entropy) -> None:
@@ -83,7 +83,9 @@ class BalancerActor(Actor):
             await reconciler.wait_until_attempted()
 
     def _plan_operation(self, network: str) -> Operation[None] | None:
-        """Return the operation that updates the network's virtual IPs, or drop its state if this node has left the network."""
+        """Return the operation that updates the network's virtual IPs. If this node has left the network, discard the
+        network's state instead.
+        """
         known, served = self._table.get(network), self._served[network]
         services = {} if known is None else known.get_vip_backends()
         # Cancel the timer of each virtual IP that has tasks again or no longer exists.

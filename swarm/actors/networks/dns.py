@@ -20,8 +20,8 @@ UDP_BYTES_MAX = 1_232
 UDP_BYTES_DEFAULT = 512
 """The UDP message size that a client accepts if it does not advertise one (RFC 1035, 4.2.1)."""
 RECORD_TTL_S = 1
-"""The TTL of our records. Repeating a query is cheap because it stays on the host, and an address cached for longer
-might belong to a stopped task.
+"""The TTL, in seconds, of the DNS records that this server returns. The TTL is short because a cached address might
+belong to a stopped task, and repeated queries are cheap since they stay on the host.
 """
 
 _HEADER_STRUCT = struct.Struct("!HHHHHH")
@@ -54,7 +54,8 @@ data length.
 """
 _TYPE_OPT = 41
 _DNSSEC_OK_FLAG = 0x8000
-"""The DO bit, the only EDNS flag defined, which says that the client accepts DNSSEC records (RFC 3225, 3). Replies echo it.
+"""The EDNS DO bit, which says that the client accepts DNSSEC records (RFC 3225, section 3). It is the only defined EDNS
+flag, and replies copy it from the query.
 """
 
 
@@ -101,7 +102,9 @@ class DnsQuestion:
     """The question as it was sent. The reply echoes these bytes exactly, because clients use them to match replies."""
     udp_bytes_max: int = UDP_BYTES_DEFAULT
     with_options: bool = False
-    """True if the query has an EDNS record. The reply then has one too, and uses the client's size limit."""
+    """True if the query has an EDNS record. If so, the reply also includes an EDNS record and respects the client's
+    size limit.
+    """
     options_version: int = 0
     options_flags: int = 0
 
@@ -198,8 +201,8 @@ def replace_query_name(query: bytes, question: DnsQuestion, name: str) -> bytes 
 
 
 def parse_addresses(reply: bytes, type: int) -> tuple[AddressRecord, ...]:
-    """Return the address records of the given type in a reply, regardless of their names. Return none if the reply is
-    malformed.
+    """Return the address records of the given type in a DNS reply, regardless of their names. Return an empty tuple if
+    the reply is malformed.
     """
     found: list[AddressRecord] = []
     try:

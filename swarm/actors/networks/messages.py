@@ -26,8 +26,8 @@ class NameServer(Protocol):
 
 @frozen
 class NetworksAssigned(Message):
-    """An update to this node's networks, sent by the dispatcher. If `is_full` is set, the node has tasks on no other
-    networks.
+    """An update to this node's networks, sent by the dispatcher. If `is_full` is set, the update lists every network on
+    which the node has tasks.
     """
 
     is_full: bool
@@ -44,7 +44,9 @@ class ServicesChanged(Message):
 
 @frozen
 class WaitForNetworkSync(Request[None]):
-    """A request that completes once DNS and the nftables maps reflect all earlier messages, or updating them has failed."""
+    """A request that completes once DNS and the nftables maps reflect all earlier messages, or once the attempt to
+    update them has failed.
+    """
 
 
 @frozen
@@ -52,8 +54,8 @@ class JoinNetworks(Request[tuple[NodeNetwork, ...]]):
     """A request for this node's allocation on each of the named networks. It completes once the node is connected to
     all of them.
 
-    Fails with UNAVAILABLE on a temporary problem other than `said`, which the caller already knows about, and with
-    PRECONDITION if this node cannot join one of the networks.
+    The request fails with UNAVAILABLE on a temporary error, unless the error equals `said`, which is the error that the
+    caller has already seen. It fails with PRECONDITION if this node cannot join one of the networks.
     """
 
     names: tuple[str, ...]
@@ -62,4 +64,6 @@ class JoinNetworks(Request[tuple[NodeNetwork, ...]]):
 
 @frozen
 class LeaveNetworks(Request[None]):
-    """A request to disconnect from every network because the node is leaving its cluster. It completes when none is left."""
+    """A request to disconnect from every network because the node is leaving its cluster. It completes once all
+    networks are disconnected.
+    """

@@ -52,8 +52,8 @@ SAVE_DELAY_S = 10.0
 
 
 class NetworksActor(Actor):
-    """The actor that connects this node to all networks in `table`. The table survives a crash of the actor, and its
-    networks have distinct numbers.
+    """The actor that connects this node to all networks in `table`. The table survives a crash of the actor. Each
+    network in the table has a unique network number.
     """
 
     def __init__(
@@ -178,8 +178,8 @@ class NetworksActor(Actor):
         part.reconciler.trigger()
 
     def _forget_replaced_network(self, attachment: NodeAttachment, network: NodeNetwork) -> None:
-        """Forget a deleted network whose number the new network has reused. Otherwise, tearing down the old network
-        would also tear down the new one.
+        """Forget a deleted network whose network number has been reused by `network`. Otherwise, tearing down the old
+        network would also tear down the new network.
         """
         if attachment.place is not None and attachment.place.name.casefold() != network.name.casefold():
             self._table.remove_network(attachment.place.name)

@@ -48,24 +48,26 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.dns_net import DnsListenError, DnsNet, DnsRequest
 
 LISTEN_RETRY_DELAY_S = 0.1
-"""The initial delay before retrying a gateway address that does not exist yet or is still bound by the previous job."""
+"""The initial delay, in seconds, before trying again to bind a gateway address. Binding fails if the address does not
+exist yet or is still bound by the previous listener.
+"""
 LISTEN_RETRY_DELAY_MAX_S = 5.0
 LISTEN_FAILURES_BEFORE_WARNING = 8
-"""The number of failed attempts to listen, about ten seconds' worth, before a warning is logged. A bridge that is just
-being recreated does not warrant one.
+"""The number of failed attempts to listen, about ten seconds' worth, before a warning is logged. The threshold avoids a
+warning when a bridge is merely being recreated.
 """
 UPSTREAM_QUERIES_MAX = 128
 """The maximum number of concurrent upstream queries, each of which needs a socket. Further queries fail immediately."""
 UPSTREAM_QUERIES_PER_CLIENT_MAX = UPSTREAM_QUERIES_MAX // 4
-"""The maximum number of concurrent upstream queries per container, so that one busy container cannot use them all while
-the resolvers are unresponsive.
+"""The maximum number of concurrent upstream DNS queries per container. The limit keeps one busy container from
+exhausting `UPSTREAM_QUERIES_MAX` while the resolvers are unresponsive.
 """
 ROTATION_OFFSET_MAX = 1_000_000
 """The upper bound of the random number that selects the first address of a reply. It is far larger than any task count,
 which avoids bias.
 """
 UNKNOWN_CLIENT = DnsClient(frozenset())
-"""The placeholder for an unidentified DNS client, to which the host's own resolver settings apply."""
+"""The placeholder for a DNS client that could not be identified. The host's own resolver settings apply to such a client."""
 
 log = logging.getLogger("swarm.agent")
 
@@ -142,8 +144,8 @@ class Resolver:
         names: NameTable,
         client: DnsClient | None,
     ) -> bytes | None:
-        """Return the reply if the container's networks have the name, and otherwise None. `client` is None if the
-        container is unidentified.
+        """Return the DNS reply if the queried name exists on one of the container's networks, and None otherwise.
+        `client` is None if the container could not be identified.
         """
         if reverse := make_reverse_reply(request, question, networks, names):
             return reverse

@@ -29,12 +29,14 @@ class NodeAttachment:
     applied: NodeNetwork | None = None
     """The allocation used by the current or most recent operation."""
     peers: frozenset[NetworkPeer] = frozenset()
-    """The other nodes on the network. A manager may be identified by a host name; one that does not resolve is retried
-    later.
+    """The other nodes on the network. A manager may be identified by a hostname. If the hostname does not resolve, the
+    lookup is retried later.
     """
     is_connected: bool = False
     is_refused: bool = False
-    """True if the last error was not temporary, so that tasks should run elsewhere. Connecting is retried regardless."""
+    """True if the last attempt to connect failed with a permanent error, in which case tasks should run on other nodes.
+    This node still keeps trying to connect.
+    """
     leaving: trio.CancelScope | None = None
     """The timer for leaving the network, which runs while no task uses it."""
     serving: trio.CancelScope | None = None
@@ -70,8 +72,8 @@ class PendingJoins:
         self.settle()
 
     def settle(self) -> None:
-        """Reply to the requests whose networks are all connected, and fail those with an error that the caller has not
-        seen yet.
+        """Reply to each join request whose networks are all connected. Fail a request if one of its networks has an
+        error that the caller has not seen yet.
         """
         for later, request in tuple(self._waiting.items()):
             found = [self._get_join_result(name) for name in request.names]

@@ -56,7 +56,9 @@ from swarm.runtime.supervise import Restart
 log = logging.getLogger(__name__)
 
 INCARNATION_ID_BYTES = 8
-"""The size of the random ID with which managers distinguish this daemon from one started on a clone of its state."""
+"""The size of the random incarnation ID. Managers use this ID to distinguish this daemon from a daemon that was started
+on a clone of its state directory.
+"""
 REFUSED_PORTS_MAX = 100
 """The maximum number of ports to report as taken by other programs, since the node description has a size limit."""
 
@@ -96,8 +98,8 @@ ActorOpener: TypeAlias = Callable[[NodeActorDependencies], Awaitable[ActorFactor
 class NodeActorEntry:
     """The definition of an actor that every node runs.
 
-    `open` opens the actor's resources and returns its factory, which is also used after a crash, or None if this node
-    does not run the actor. If `on_wire` is true, peers can reach the actor by name.
+    `open` opens the actor's resources and returns the actor's factory, or None if this node does not run the actor. The
+    factory is also used to recreate the actor after a crash. If `on_wire` is true, peers can reach the actor by name.
     """
 
     name: str
@@ -143,8 +145,8 @@ async def _prepare_tunnel_actor(parts: NodeActorDependencies) -> ActorFactory | 
 
 
 async def _prepare_web_actor(parts: NodeActorDependencies) -> ActorFactory | None:
-    """Set up the node's HTTP routes, which the Docker socket also serves next to its API. Return the factory for the
-    `web` actor if HTTP is enabled.
+    """Set up the node's HTTP routes, which are also served on the Docker API socket. Return the factory for the `web`
+    actor, or None if HTTP is disabled.
     """
     node, front = parts.node, parts.front
     routes = build_node_routes(front.read_status, front.actors["metrics"])

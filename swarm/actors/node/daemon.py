@@ -30,18 +30,19 @@ from swarm.runtime.errors import ActorFailed, ErrorCode, SwarmError
 from swarm.wire.messages.node import NodeStatusView
 
 GC_THRESHOLDS = (2_000, 2, 50_000)
-"""The garbage collector's thresholds: allocations between collections, then the collections of each generation that
-trigger one of the next.
+"""The garbage collector's thresholds, as for `gc.set_threshold`. The first value is the number of allocations between
+collections. Each later value is the number of collections of one generation that triggers a collection of the next
+older generation.
 
 A collection stalls every actor, and the objects here are long-lived, acyclic data. A collection takes 0.15 us per
 object in the generation: about 1 ms for the youngest, 3 ms for the middle one, and half a second for the oldest on a
 leader with 5,000 nodes and 100,000 tasks. So the middle generation is collected often, and the oldest rarely.
 """
 GC_BUSY_INTERVAL_S = 0.05
-"""Seconds between collections in `collect_young_generations` while there is a lot to collect."""
+"""Seconds between garbage collections in `collect_young_generations` while the process is producing a lot of garbage."""
 GC_IDLE_INTERVAL_S = 0.5
 GC_BUSY_THRESHOLD_S = 0.001
-"""The duration from which a collection is considered to have had a lot to collect."""
+"""The duration, in seconds, at which a garbage collection is considered busy, meaning that it had many objects to process."""
 
 THREAD_SWITCH_INTERVAL_S = 0.0005
 """The maximum time for which the event loop's thread may keep the log writer thread waiting.
@@ -67,7 +68,9 @@ async def collect_young_generations() -> None:
 
 
 def run_daemon(config: NodeConfig, log_level: str, notify: StartupNotifier) -> None:
-    """Run a node in this process until it is stopped. `notify` is told what the node is waiting for, and when it is ready."""
+    """Run a node in this process until the node is stopped. `notify` receives updates on what the node is waiting for,
+    and a notification when the node is ready.
+    """
     _set_up_logging(log_level)
     own = [
         config.docker_socket or "",

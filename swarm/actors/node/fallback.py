@@ -35,8 +35,8 @@ NOT_IN_CLUSTER_ERROR = SwarmError(
 
 
 class FallbackHandler:
-    """The handler for all requests while no node is running. `swarm stop` sets `stop`, and any unsupported request
-    fails with `refusal_error`.
+    """The handler for all requests while no node is running. A `swarm stop` request sets the `stop` event, and any
+    unsupported request fails with `refusal_error`.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ def build_inactive_swarm_info(state: str, node_id: str = "") -> dict[str, Any]:
 async def serve_fallback(
     ports: NodePorts, resources: HostResources, handler: FallbackHandler
 ) -> AsyncGenerator[None, None]:
-    """Serve the local socket with the given handler, for the duration of the context or until a node takes the socket over."""
+    """Serve the local socket with the given handler, until the context exits or a node takes over the socket."""
     async with (
         ports.open_net() as net,
         open_links(net, handler, clock=ports.clock, entropy=ports.entropy) as links,

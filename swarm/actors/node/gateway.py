@@ -15,7 +15,7 @@ from swarm.wire.local import LocalListener, open_local_listener
 from swarm.wire.routing.links import Links
 
 PENDING_CONNECTIONS_MAX = 64
-"""The maximum number of connections that have not sent their Hello."""
+"""The maximum number of connections that have not sent their Hello message yet."""
 
 
 class LocalSocketGateway(AcceptingActor):

@@ -47,8 +47,8 @@ class LocalSocket:
             self._lease.end()
 
     async def wait_until_released(self) -> None:
-        """Wait until the current gateway has stopped accepting connections, because it was released or another has
-        taken over.
+        """Wait until the current gateway has stopped accepting connections, either because it released the socket or
+        because another gateway took over.
         """
         assert self._lease is not None, "a gateway must have opened the socket"
         await self._lease.over.wait()
@@ -63,12 +63,12 @@ class _ListenerLease:
         self.over = trio.Event()
 
     def end(self) -> None:
-        """Stop accepting, and leave further connections to another gateway."""
+        """Stop accepting connections, so that another gateway can take over the socket."""
         self.over.set()
         self._accepting.cancel()
 
     async def accept(self) -> Transport:
-        """Accept the next connection, or block forever once this lease has ended."""
+        """Accept the next connection. Block forever if this gateway no longer owns the socket."""
         if not self.over.is_set():
             with trio.CancelScope() as self._accepting:
                 return await self._listener.accept()

@@ -38,8 +38,8 @@ FORCED_LEAVE_NOTICE_TIMEOUT_S = 3.0
 LEAVE_NOTICE_RETRY_DELAY_S = 0.5
 """Seconds between attempts to notify a manager, unless an update about the managers arrives sooner."""
 RETRYABLE_SESSION_ERRORS = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.NOT_FOUND})
-"""The errors from a session whose manager has lost leadership, or was this node's own manager. The agent will soon find
-another manager.
+"""The session error codes that are worth retrying. They occur when the session's manager has lost leadership, or when
+the session went through this node's own manager. In both cases, the agent will soon find another manager.
 """
 
 
@@ -54,17 +54,19 @@ class LeaveOperation:
     raft: Ref | None
     """This node's Raft member, or None if it has none."""
     news: Callable[[], trio.Event]
-    """A function that returns an event that is set at the next update from the managers."""
+    """A function that returns a `trio.Event`. The event is set when the next update from the managers arrives."""
     sink: Sink[LeaveProgress]
     force: bool
 
     @property
     def agent(self) -> Ref:
-        """This node's agent. A node that answers requests always has one."""
+        """This node's agent. The agent always exists on a node that is answering requests."""
         return self.actors["agent"]
 
     async def run(self) -> None:
-        """Leave the cluster, or report why the node stays. On success, the node exits after the last reply has been sent."""
+        """Leave the cluster, or report why the node cannot leave. On success, the node exits after the last reply has
+        been sent.
+        """
         try:
             # A clone shares the original's node record, so the managers must not be told that this host is leaving.
             is_copy = self.facts.is_copy
@@ -83,7 +85,9 @@ class LeaveOperation:
         self.facts.set(end=ExitReason.LEFT)
 
     async def _remove_tasks(self) -> None:
-        """Remove all tasks. Each gets its grace period, and a much longer wait means that an executor is not responding."""
+        """Remove all of this node's tasks, allowing each task its stop grace period. If removal takes much longer than
+        that, an executor is assumed to be unresponsive.
+        """
         status: AgentStatus = await self.agent.ask(GetAgentStatus(), timeout_s=STATUS_TIMEOUT_S)
         within_s = status.grace_s + TASK_REMOVAL_TIMEOUT_S
         try:
@@ -102,8 +106,8 @@ class LeaveOperation:
             pass  # A restarted agent does not know about the leave, so there is nothing to undo.
 
     async def _leave_raft(self) -> bool:
-        """Demote this node to a worker. Return False if it is the last manager, in which case the cluster ends and
-        there is no one to notify.
+        """Demote this node to a worker. Return False if it is the last manager, in which case the cluster ceases to
+        exist and no other manager needs to be notified.
         """
         raft: RaftStatusView | None = None
         if self.raft is not None:

@@ -34,7 +34,9 @@ from swarm.wire.routing.router import open_router
 log = logging.getLogger(__name__)
 
 STATUS_POLL_INTERVAL_S = 1.0
-"""Seconds between polls of what a starting node is waiting for, since not every change triggers a notification."""
+"""Seconds between checks of what a starting node is waiting for. Polling is needed because not every change triggers a
+notification.
+"""
 SLOW_START_WARNING_AFTER_S = 30.0
 """Seconds after which the caller is warned that startup may take a long time, because other managers are down or the
 node was removed.
@@ -49,8 +51,8 @@ class StartCallbacks:
     ready: Callable[[NodeStatusView, bool], None]
     """Called once, when the node has registered with a leader. The flag is True if a new cluster was bootstrapped."""
     late: Callable[[str], None] = lambda state: None
-    """Called once with what the node is waiting for, if it is not ready after `SLOW_START_WARNING_AFTER_S`. The node
-    keeps trying.
+    """A callback that is called once if the node is not ready after `SLOW_START_WARNING_AFTER_S`. It receives a
+    description of what the node is waiting for. The node keeps trying to start.
     """
     standby: Callable[[str], None] = lambda socket: None
     """Called in standby mode with the path of the socket at which Docker clients can create or join a cluster."""
@@ -77,7 +79,9 @@ async def run_node_on_host(
     *,
     trace: Trace | None = None,
 ) -> ExitReason:
-    """Run a node like `run_node`, but with host resources that the caller keeps open before and after."""
+    """Run a node like `run_node`, but use host resources that the caller has opened. The resources stay open after the
+    node exits.
+    """
     while (end := await _run_node_once(resources, config, ports, callbacks, stop, trace)) is ExitReason.ALONE:
         config = evolve(config, join=None, advertise=None, force_new_cluster=True)
     return end

@@ -1,4 +1,4 @@
-"""Defines the lifecycle state that the `node` actor sets and `run_node` acts on."""
+"""Defines a node's lifecycle state. The `node` actor updates this state, and `run_node` reacts to the changes."""
 
 from __future__ import annotations
 

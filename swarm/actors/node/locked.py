@@ -61,7 +61,9 @@ WRONG_KEY_ERROR = SwarmError(
 
 
 class LockedHandler(FallbackHandler):
-    """The handler for all requests while the manager is locked. The correct key sets `unlocked`."""
+    """The handler for all requests while the manager is locked. It sets the `unlocked` event when it receives the
+    correct unlock key.
+    """
 
     def __init__(self, status: NodeStatusView, stop: trio.Event, resources: HostResources, entropy: Entropy) -> None:
         super().__init__(status, stop, MANAGER_LOCKED_ERROR)

@@ -37,9 +37,9 @@ class _LockedCallHandler:
 
 
 async def send_locked_notices(node: NodeFile, root_pem: bytes, ports: NodePorts) -> None:
-    """Periodically notify every known manager that this one is locked, until canceled.
+    """Periodically notify every known manager that this manager is locked, until canceled.
 
-    Return immediately if the roots are corrupt. The node reports that once it is unlocked.
+    Return immediately if the root certificates are corrupt. The node reports the corruption once it is unlocked.
     """
     try:
         roots = normalize_bundle(root_pem)
@@ -60,8 +60,8 @@ async def send_locked_notices(node: NodeFile, root_pem: bytes, ports: NodePorts)
 
 
 async def _send_notice(address: str, notice: ReportManagerLocked, dialler: AnonymousDialer) -> None:
-    """Send the notice to one manager, ignoring errors. That manager may be down, locked, or too old to know the
-    message, which does no harm.
+    """Notify one other manager that this manager is locked. Errors are harmless and are ignored: the other manager may
+    be down, locked, or running a version that does not know the message.
     """
     with suppress(DialError, SwarmError), trio.move_on_after(SEND_TIMEOUT_S):
         link = await dialler.dial(address, timeout_s=SEND_TIMEOUT_S)

@@ -93,7 +93,7 @@ class NodeActor(Actor):
         """A callback that shows a message in the process that started the daemon, until the node is ready."""
         self._waiting = "starting"
         self.news = trio.Event()
-        """An event that is set, and then replaced, whenever what this node is waiting for changes. Get the event before
+        """An event that is set, and then replaced, whenever the node's reason for waiting changes. Get the event before
         checking the state, to avoid missing a change.
         """
         self.actors: dict[str, Ref] = {}
@@ -102,9 +102,11 @@ class NodeActor(Actor):
         self._last_renewal_request: RenewCertificateNow | None = None
         """The last certificate requirement from the managers that was sent to the renewer."""
         self._is_manager_by_record = False
-        """Whether the managers last listed this node with manager as both its actual and its desired role."""
+        """Whether the latest record from the managers gives manager as both this node's actual role and its desired role."""
         self.kept_log = ""
-        """The reason that a node that is not a manager still has a Raft log, or an empty string."""
+        """The reason that this node still has a Raft log even though it is not a manager, or an empty string if that is
+        not the case.
+        """
 
     def get_manager_context(self) -> ManagerContext | None:
         """Return this node's manager context, or None if it is not running as a manager."""
@@ -140,10 +142,11 @@ class NodeActor(Actor):
         self._facts.set(is_copy=True)
 
     def _request_renewal(self, required: RenewCertificateNow, roots: bytes) -> None:
-        """Ask the renewer for any roots or certificate that this node's credentials lack.
+        """Update this node's credentials through the renewer if they lack the given root certificates or do not match
+        `required`.
 
-        This is called at the start of every session, and usually nothing is missing. A new root is trusted before a
-        certificate from it is requested.
+        This method is called at the start of every session, and usually nothing is missing. A new root is trusted
+        before a certificate from that root is requested.
         """
         mine = self._node.credentials
         if roots != mine.root_pem:

@@ -35,11 +35,13 @@ from swarm.runtime.scope import Scope
 log = logging.getLogger(__name__)
 
 LISTEN_RETRY_DELAY_S = 2.0
-"""Seconds between attempts to listen on a node that has been promoted."""
+"""Seconds between a newly promoted node's attempts to listen on its manager port."""
 WRITE_RETRY_DELAY_S = 1.0
 """Seconds between attempts to persist required state while the disk is full."""
 DEMOTION_NOTICE_WAIT_S = 3.0
-"""Seconds to wait after Raft has removed this member. If the node was demoted, it has been notified by then."""
+"""Seconds to wait for a demotion notice after this member has been removed from Raft. If the removal was due to a
+demotion, the notice arrives within this time.
+"""
 LEFTOVER_LOG_NOTE = (
     "this node has a manager's Raft log but a worker's certificate; the log is kept until a manager confirms "
     "that the node is a worker. If pki/node.pem is an old copy, restore the newest certificate"
@@ -81,8 +83,8 @@ class RoleStateMachine:
         self._front = node_actor
         self._is_expelled = False
         self._has_served = False
-        """Whether the node has been in service since it started. If so, it has tasks to supervise, and a failure to
-        become a manager is not fatal.
+        """Whether the node has been operational at any time since it started. If so, it has tasks to supervise, and a
+        failure to become a manager is not fatal.
         """
 
     async def run(self) -> None:
@@ -116,7 +118,9 @@ class RoleStateMachine:
         await self._facts.wait_until(lambda now: now.end is not None or now.role is PeerRole.MANAGER)
 
     def _remove_disk_lock(self) -> None:
-        """Remove the disk lock. A worker has nothing that the lock protects, and must be able to start without the key."""
+        """Remove the unlock key protection from this node's disk. A worker stores none of the data that the lock
+        protects, and must be able to start without the unlock key.
+        """
         try:
             self._node.state.vault.remove_lock()
         except StateDirError as error:
@@ -208,8 +212,8 @@ class RoleStateMachine:
         self._is_expelled = False
 
     async def _erase_raft_state(self) -> None:
-        """Delete the member's Raft ID, then its log. In the opposite order, a crash in between would make the node look
-        like one that had lost its log.
+        """Delete the member's Raft ID, then its log. If the log were deleted first, a crash between the two steps would
+        make it appear that the node had lost its log.
         """
         node = self._node
         node.save_best_effort(evolve(node.file, raft_id=RaftId(0)))

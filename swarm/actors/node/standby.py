@@ -147,9 +147,10 @@ class StandbyHandlers:
 
 
 async def run_standby(config: NodeConfig, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event) -> ExitReason:
-    """Run a node like `run_node`: immediately if this host is in a cluster, and otherwise when a client requests it.
+    """Run a node like `run_node`. If this host is already in a cluster, start the node immediately. Otherwise wait
+    until a Docker client asks to create or join a cluster.
 
-    After the node has left its cluster, wait for the next request.
+    After the node has left its cluster, wait for the next such request.
     """
     async with open_host_resources(config, ports) as machine:
         if machine.state.node() is not None:
@@ -170,7 +171,7 @@ async def _run_standby_loop(
     stop: trio.Event,
     nursery: trio.Nursery,
 ) -> None:
-    """Run one node after another, each when a client requests it, until the daemon has to stop."""
+    """Start a node whenever a client asks to create or join a cluster, one node at a time, until the daemon has to stop."""
     outside = FallbackHandler(build_standby_status(config, ports, resources.state), stop)
     places = choose_host_socket(resources.state, config.docker_socket or "", config.docker_group or "")
     end, refuse = ExitReason.LEFT, _noop_refusal_callback
@@ -191,23 +192,27 @@ async def _run_standby_loop(
 async def _serve_until_node_starts(
     ports: NodePorts, resources: HostResources, handler: FallbackHandler, task_status: trio.TaskStatus[None]
 ) -> None:
-    """Serve the local socket until a node takes it over, which may take a long time while the node joins its cluster."""
+    """Serve the local socket until a node takes over the socket. The wait may be long, because the node first has to
+    join its cluster.
+    """
     async with serve_fallback(ports, resources, handler):
         task_status.started()
         await resources.local.wait_until_released()
 
 
 def _noop_refusal_callback() -> None:
-    """Do nothing. This stands in for the refusal callback while no client is waiting."""
+    """Do nothing. This function is the placeholder for the callback that rejects a client's request, used while no
+    client is waiting.
+    """
 
 
 async def _run_requested_node(
     request: InitOrJoinRequest, resources: HostResources, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event
 ) -> tuple[ExitReason, Callable[[], None]]:
-    """Run the node that a client requested. Return the exit reason, which is LEFT if the node could not start, and a
-    callback.
+    """Run the node that a client requested, and return a tuple of the exit reason and a callback.
 
-    The callback tells a client that is still waiting why there is no node.
+    The exit reason is LEFT if the node could not start. If the client is still waiting for a reply, the callback tells
+    it why no node is running.
     """
 
     started = trio.Event()

@@ -62,7 +62,9 @@ SOCKET_DIR_MODE = 0o755
 GROUP_TRAVERSE_MODE = 0o710
 """The directory mode that lets the group traverse the state directory without listing it."""
 CONTAINERS_DIR_MODE = 0o755
-"""The mode of the directory with the socket for containers. The enclosing state directory keeps other local users out."""
+"""The mode of the directory that holds the Docker API socket for containers. The enclosing state directory keeps other
+local users out.
+"""
 
 
 class SystemPorts:
@@ -113,7 +115,7 @@ class SystemPorts:
 
     @asynccontextmanager
     async def open_containers_socket(self, path: str) -> AsyncIterator[trio.abc.Listener[trio.abc.HalfCloseableStream]]:
-        """Listen on the Unix socket that containers reach through its directory."""
+        """Listen on the Unix socket for Docker clients inside containers, which reach the socket by mounting its directory."""
         make_directory(str(Path(path).parent), CONTAINERS_DIR_MODE)
         async with listen_local(path, get_engine_group(self._env)) as listener:
             yield listener
@@ -187,14 +189,16 @@ class SystemPorts:
         return TransferProcess(executor.engine_socket, state.path("images"))
 
     def make_volume_access(self, executor: SharesImages) -> VolumeAccess:
-        """Return volume access that runs in the daemon's threads, so that it does not wake the transfer process."""
+        """Return the interface to local volumes. Its operations run in the daemon's own threads, so they do not wake
+        the transfer process.
+        """
         from swarm.transfer.engine import LocalEngine  # only nodes with an engine need these
         from swarm.transfer.volumes.access import EngineVolumes
 
         return EngineVolumes(LocalEngine(executor.engine_socket))
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins:
-        """Return access to the CSI plugins that have a socket in the state directory."""
+        """Return the interface to the CSI plugins that have a socket in the state directory."""
         return HostCsiPlugins(state.root)
 
     def make_tunnel_devices(self) -> TunnelDevices | None:
@@ -202,10 +206,12 @@ class SystemPorts:
         return WireGuard()
 
     async def open_data_plane(self, file: NodeFile) -> DataPlane | None:
-        """Return a data plane that uses the host's packet tables, or the relay if the host does not accept them.
+        """Return a data plane that uses the host's packet tables, or a data plane that relays connections if the host
+        does not support those tables.
 
-        Return None for a cluster on loopback addresses, which has no other hosts to route to. The listen address is the
-        fallback because a new cluster's first manager has not detected its advertised address yet.
+        Return None for a cluster on loopback addresses, which has no other hosts to route to. If there is no advertised
+        address, the listen address is checked instead, because a new cluster's first manager has not detected its
+        advertised address yet.
         """
         hosts = [split_address(address)[0] for address in (file.advertise or file.listen, *file.managers)]
         if all(map(is_loopback, hosts)):
@@ -231,7 +237,7 @@ class SystemPorts:
         return await get_fqdn()
 
     def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
-        """Return the local address that other hosts are most likely to reach."""
+        """Return the local address that other hosts are most likely able to reach."""
         return detect_outward_address(former, others)
 
     def get_interface_address(self, name: str) -> str:

@@ -24,7 +24,7 @@ from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, 
 from swarm.wire.messages.volume_moves import MeasureDirectories
 
 TRANSFER_AGENT_ACTOR_NAME = "carrier"
-"""The actor's name on the wire. It is released and must not change."""
+"""The transfer agent's actor name in the wire protocol. Released versions use this name, so it must not change."""
 
 
 class TransferAgent(Actor):
@@ -35,7 +35,7 @@ class TransferAgent(Actor):
         self._volumes = volumes
 
     async def on_start(self) -> None:
-        """Supervise the transfer process, and follow the leader's image and volume tasks."""
+        """Start supervising the transfer process, and subscribe to the leader's image and volume requests."""
         self.job(self._images.run, name="images")
         self.job(self._images.follow, name="orders")
         self.job(self._volumes.follow, name="volumes")
@@ -47,7 +47,7 @@ class TransferAgent(Actor):
 
     @handles(ResolveImage)
     def resolve_image(self, request: ResolveImage, turn: Turn[str]) -> None:
-        """Look up an image's digest in its registry, using the cluster's login."""
+        """Look up an image's digest in its registry, using the cluster's registry credentials."""
         self.answer_in_job(turn, self._images.resolve, request.image)
 
     @handles(MeasureDirectories)

@@ -32,8 +32,8 @@ from its own node.
 
 
 class PortReservations:
-    """The published ports reserved through `plane`. `on_change` is called when the set of unavailable ports changes, so
-    that the managers can be notified.
+    """The set of published ports that this node has reserved through the data plane `plane`. `on_change` is called when
+    the set of unavailable ports changes, so that the managers can be notified.
     """
 
     def __init__(self, plane: DataPlane, on_change: Callable[[], None]) -> None:
@@ -45,7 +45,9 @@ class PortReservations:
         """The ports that are in use by another program, each with the kernel's error message."""
 
     def reserve(self, ports: frozenset[PortKey]) -> set[PortKey]:
-        """Reserve exactly these ports, and return the ports that this node has started or stopped serving as a result."""
+        """Reserve the given ports and release all others. Return the ports that this node has started or stopped
+        serving as a result.
+        """
         if ports is self._wanted:
             return set()
         self._wanted = ports
@@ -69,10 +71,14 @@ class StartingBackends:
     def __init__(self, plane: DataPlane) -> None:
         self._plane = plane
         self._excluded: set[tuple[str, PortKey]] = set()
-        """The excluded pairs of task ID and published port."""
+        """The (task ID, published port) pairs that are excluded from routing because the task does not accept
+        connections yet.
+        """
 
     def add(self, backend: Backend) -> list[PortMapping]:
-        """Exclude a new task and return its TCP ports. The caller must call `wait_until_listening` for each."""
+        """Exclude a new task from routing and return its TCP ports. The caller must call `wait_until_listening` for
+        each port.
+        """
         ways = [way for way in backend.ways if way.protocol is PortProtocol.TCP]
         self._excluded.update((backend.id, way.key) for way in ways)
         return ways

@@ -38,11 +38,11 @@ CHECK_INTERVAL_S = 5.0
 RETRY_S, RETRY_S_MAX = 0.5, 30.0
 """The initial and maximum retry delay after a failure, in seconds."""
 PERSISTENT_FAILURE_THRESHOLD = 4
-"""The number of consecutive failures, spanning about five seconds, after which the managers are notified. Fewer may be
-caused by another program that also changes rules.
+"""The number of consecutive failures, spanning about five seconds, after which the managers are notified. A shorter run
+of failures may just mean that another program is also changing the nftables rules.
 """
 SUPPORT_PROBE_INTERVAL_S = 20.0
-"""Seconds between attempts on a host that does not support the mesh's nftables rules."""
+"""Seconds between attempts to set up the routing mesh on a host that does not support the mesh's nftables rules."""
 NO_BACKEND_GRACE_S = 10.0
 """Seconds for which connections to a port without tasks wait for a new task. After that, they are refused."""
 
@@ -85,7 +85,9 @@ class Mesh(Actor):
         )
 
     async def on_start(self) -> None:
-        """Resume after a crash. A new daemon changes nothing until it has heard from the managers."""
+        """Resume work if this actor is restarting after a crash. If the daemon has just started, change nothing until
+        an update from the managers arrives.
+        """
         self._underlay.on_change.append(self._handle_address_change)
         self.job(self._wait_for_mesh_support)
         if self._table.has_full_state:
@@ -170,8 +172,8 @@ class Mesh(Actor):
         return MeshTopology(self._local_node_number, self._hosts, self._table.port, inside)
 
     def _update_port(self, port: PortKey) -> None:
-        """Recompute a port's map elements. After the port loses its last task, new connections wait for
-        `NO_BACKEND_GRACE_S`.
+        """Recompute a published port's nftables map elements. If the port has lost its last task, new connections wait
+        up to `NO_BACKEND_GRACE_S` seconds for a new task.
         """
         owner = _format_owner_key(port)
         backends = (
@@ -193,7 +195,7 @@ class Mesh(Actor):
         self._tables.set_desired(owner, content)
 
     def _close_port(self, port: PortKey) -> None:
-        """Remove an empty port from the maps, so that connections to it are refused."""
+        """Remove a published port that has no tasks from the nftables maps, so that connections to the port are refused."""
         del self._empty_port_timers[port]
         self._tables.set_desired(_format_owner_key(port), {})
         self._reconciler.trigger()
@@ -254,10 +256,10 @@ class Mesh(Actor):
         log.warning("this node is temporarily unable to serve published ports: %s", problem)
 
     def _report_problem(self, problem: str) -> None:
-        """Report to the managers whether the nftables maps can be updated. If they cannot, the managers place tasks
-        with published ports on other nodes.
+        """Report to the managers whether the nftables maps can be updated. If the maps cannot be updated, the managers
+        place tasks with published ports on other nodes.
 
-        A node with frozen maps would route clients to removed tasks and never to new ones.
+        A node with outdated maps would keep routing clients to removed tasks and never to new tasks.
         """
         if problem != self._plane.problem:
             self._plane.problem = problem
@@ -274,7 +276,9 @@ class Mesh(Actor):
                 await self.call_in_turn(self._handle_check_result, is_whole)
 
     def _handle_check_result(self, is_intact: bool) -> None:
-        """Rebuild everything if any part was removed, and reserve ports that other programs have released."""
+        """Handle the result of a periodic check of the mesh. Rebuild the mesh device and rules if any of them are
+        missing, and reserve ports that other programs have released.
+        """
         if not is_intact and not self._reconciler.is_busy and self._tables.is_state_known:
             log.info("the rules or the device for published ports were removed by another program; recreating them")
             self._tables.invalidate()

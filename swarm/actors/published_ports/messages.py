@@ -18,7 +18,9 @@ class PortsAssigned(Message):
 
 @frozen
 class SetNftElements(Message):
-    """The nftables elements that another subsystem needs. They replace all earlier elements of `owner`."""
+    """A message that sets the nftables elements needed by another subsystem, `owner`. The new elements replace all of
+    that subsystem's earlier elements.
+    """
 
     owner: str
     content: NftMapContent

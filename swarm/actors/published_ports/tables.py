@@ -27,7 +27,9 @@ class MeshNftState:
         self._changed: dict[str, None] = {}
         """The owners whose elements have changed since the last operation."""
         self._applied: dict[str, NftMapContent] | None = None
-        """The applied elements by owner, or None while they are unknown, which is at startup and after a failure."""
+        """The applied nftables elements, keyed by owner. None while the kernel's state is unknown, as it is at startup
+        and after a failure.
+        """
         self.place: MeshTopology | None = None
         """The topology for which the device and routes were created, or None if they do not exist."""
         self.gone: set[NodeNumber] = set()

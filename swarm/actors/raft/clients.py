@@ -42,7 +42,7 @@ class RaftClients:
         self._held_proposals: deque[tuple[Propose, Later[int]]] = deque()
         self._transfers: list[tuple[RaftId, Later[None]]] = []
         self._leadership_lost_at: float | None = None
-        """The time at which leadership was lost, or None once proposals are no longer waiting for their outcome."""
+        """The time at which this member lost leadership, or None if no proposals are still waiting to learn their outcome."""
 
     @property
     def needs_tick(self) -> bool:
@@ -104,8 +104,8 @@ class RaftClients:
 
     # --- replies ---------------------------------------------------------------------------------------------------
     def complete_reads(self, ready: Ready) -> None:
-        """Reply to the reads whose index has arrived. Reads that lost their leader are resent as soon as there is a new
-        one.
+        """Reply to the read requests whose read index has arrived. Reads that were interrupted by a leader change are
+        resent as soon as there is a new leader.
         """
         for state in ready.reads:
             self._reads.answer(state.context, state.index)
@@ -118,8 +118,8 @@ class RaftClients:
                     self._send_read_index_request(context, now)
 
     def on_leadership_lost(self) -> None:
-        """Record that this member is no longer the leader. Only the next leader's log can show whether its proposals
-        were committed.
+        """Record that this member is no longer the leader. Only the next leader's log can show whether this member's
+        pending proposals were committed.
         """
         self._leadership_lost_at = trio.current_time()
 
@@ -139,8 +139,8 @@ class RaftClients:
                 self._reject_held_proposals()
 
     def _reject_held_proposals(self) -> None:
-        """Fail the proposals that were held for a transfer, because there is no leader. Otherwise they might be
-        proposed hours later.
+        """Fail the proposals that were held back during a leadership transfer, because there is now no leader. If they
+        were kept, they might be proposed hours later.
         """
         held, self._held_proposals = self._held_proposals, deque()
         for _, later in held:

@@ -24,10 +24,14 @@ class LeadershipPublisher:
         self._feed = feed
         self._watchers: list[Sink[Leadership]] = []
         self._lagging_watchers: list[Sink[Leadership]] = []
-        """The watchers whose buffer was full. They skip to the latest state on the next update."""
+        """The watchers whose buffer was full at the last update. On the next update, they receive only the latest
+        leadership state.
+        """
         self._current = Leadership(0, None, False)
         self._last_inputs: tuple[object, ...] = ()
-        """The values from which `_current` was built. They are compared first, because most calls find no change."""
+        """The inputs from which the current leadership state, `_current`, was built. Comparing the inputs first avoids
+        rebuilding the state, since most calls find no change.
+        """
 
     def watch(self, sink: Sink[Leadership]) -> None:
         """Send the current leadership state to `sink`, followed by every later change."""

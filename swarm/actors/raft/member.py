@@ -123,7 +123,7 @@ class RaftMember(Actor):
     @handles(RaftMessages)
     @handles(RaftBulk)
     def handle_peer_messages(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
-        """Step the core with Raft messages or snapshot chunks from another member."""
+        """Pass Raft messages or snapshot chunks from another member to the Raft core."""
         if message.to_member != self._local_member.raft_id:
             return
         with self._parts.drive_core():
@@ -142,8 +142,8 @@ class RaftMember(Actor):
 
     @handles(LinkLost)
     def handle_link_lost(self, message: LinkLost, turn: Turn[None]) -> None:
-        """Tell the core that a link is down. Messages may have been lost, and if the link was to the leader, an
-        election should start early.
+        """Notify the Raft core that a link to a peer is down. Messages may have been lost. If the peer was the leader,
+        an election should start early.
         """
         if self._parts.peers.on_link_lost(message):
             log.info("lost the link to member %x: %s", message.raft_id, message.reason)
@@ -278,8 +278,8 @@ class RaftMember(Actor):
 
 
 def _build_member_view(member: Member, status: RaftStatus, local_member: RaftPeer, peers: RaftPeers) -> MemberView:
-    """Return the status of `member` as seen from this member. A connection can outlive a powered-off host by half a
-    minute, so a leader reports only responding members as reachable.
+    """Return the status of `member` as seen from the local member. A leader reports a member as reachable only if that
+    member is responding, because a connection can stay open for half a minute after its host is powered off.
     """
     raft_id, progress = RaftId(member.raft_id), status.progress.get(member.raft_id)
     is_reachable, problem = True, ""

@@ -89,7 +89,7 @@ class MembershipActor(Actor):
 
     @handles(CheckDemotion)
     def check_demotion(self, request: CheckDemotion, turn: Turn[None]) -> None:
-        """Reject the request if demoting the manager would cost the others their quorum."""
+        """Reject the request if demoting the manager would leave the remaining managers without a quorum."""
         self.answer_in_job(turn, self._check_demotion, request)
 
     # --- joining ---------------------------------------------------------------------------------------------------
@@ -232,7 +232,7 @@ class MembershipActor(Actor):
         return view
 
     async def _commit_change(self, verb: MembershipAction, member: RaftPeer) -> None:
-        """Commit one membership change, after waiting for any pending one (such as a learner's promotion)."""
+        """Commit one membership change. First wait for any change that is already pending, such as a learner's promotion."""
         for _ in range(PENDING_CHANGE_POLLS_MAX):
             view = await self._require_leader()
             if not view.pending_change:

@@ -87,12 +87,12 @@ class Leadership:
 
 @frozen
 class WatchLeadership(Subscribe[Leadership]):
-    """A subscription to the current leadership state and every change to it. Only the latest item matters."""
+    """A subscription to the current leadership state and every change to it. Each update supersedes the earlier updates."""
 
 
 @frozen
 class RaftStatusView:
-    """The status of a Raft member and what it knows about the others. Only the leader knows their match indexes."""
+    """The status of a Raft member, including its view of the other members. Only the leader knows their match indexes."""
 
     raft_id: RaftId
     role: str
@@ -106,7 +106,7 @@ class RaftStatusView:
     problem: str = ""
     """The reason why this member is not acknowledging entries, such as a full disk. Empty if it is healthy."""
     given_up: tuple[str, ...] = ()
-    """After a forced new cluster, the node IDs of the dropped members whose logs could not be read."""
+    """The node IDs of the members that were dropped when a new cluster was forced, and whose logs could not be read."""
     pending_change: bool = False
     """True if a membership change is not yet committed, or the leader was elected too recently to start one."""
     last_term: int = 0
@@ -196,13 +196,15 @@ class SnapshotTaken:
 
 @frozen
 class TakeSnapshot(Request[SnapshotTaken]):
-    """A request to encode the store's current state. The member sends it from a job when its log has grown long enough."""
+    """A request to encode the store's current state as a snapshot. The Raft member sends this request from a background
+    job once its log is long enough to need a snapshot.
+    """
 
 
 @frozen
 class CheckDemotion(Request[None]):
-    """A request to check whether a manager can be demoted. Fails with NOT_FOUND if it is not a member, or with
-    PRECONDITION if the others would lose quorum.
+    """A request to check whether a manager can be demoted. Fails with NOT_FOUND if the manager is not a Raft member, or
+    with PRECONDITION if the remaining managers would lose quorum.
     """
 
     node_id: NodeId

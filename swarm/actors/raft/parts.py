@@ -38,8 +38,8 @@ from swarm.runtime.step import step
 log = logging.getLogger(__name__)
 
 TICK_INTERVAL_S = 0.05
-"""The length of a Raft tick in seconds. With the defaults in `raft.config`, the election timeout is 1.2 to 2.35 s. A
-lost link is acted on immediately.
+"""The length of a Raft tick in seconds. With the defaults in `raft.config`, the election timeout is 1.2 to 2.35 s. When
+the link to a peer is lost, the member reacts immediately instead of waiting for a timeout.
 """
 DISK_STALL_TIMEOUT_S = 5.0
 """Seconds after which a write is considered hung. A write normally takes milliseconds, or a second on a busy disk."""

@@ -33,8 +33,8 @@ REDIAL_DELAY_MAX_S = 1.0
 REMOVED_LINK_LINGER_S = 5.0
 """Seconds that the link to a removed member stays open, so that the member can learn of its removal."""
 UNKNOWN_PEERS_MAX = 64
-"""The maximum number of senders outside the known membership whose addresses are remembered. These are members that
-this one has not learned about yet.
+"""The maximum number of unknown senders whose addresses are remembered. An unknown sender is a member that is not yet
+in the local copy of the Raft membership.
 """
 CHUNK_RETRY_DELAY_S = 0.02
 """Seconds to wait before retrying when the bulk lane is full."""

@@ -1,5 +1,5 @@
-"""Decides when a member processes its core's ready output: in batches under load, and immediately when there is only
-one thing to do.
+"""Decides when a Raft member processes its core's ready output. Under load, the output is processed in batches. If no
+other work is pending, it is processed immediately.
 """
 
 from __future__ import annotations
@@ -57,7 +57,9 @@ class RaftPump:
         self._process_ready()
 
     async def run(self) -> None:
-        """Run the job that sends each requested `ProcessRaftReady` one pass of the event loop later."""
+        """Send a `ProcessRaftReady` message for each flush request, after yielding to the event loop once. Runs as a
+        background job.
+        """
         while True:
             await self._flush_requested.wait()
             self._flush_requested = trio.Event()

@@ -38,8 +38,8 @@ class LogMissing(SwarmError):
 
 @frozen
 class MemberStartOptions:
-    """The startup options of a Raft member. An existing log on disk takes precedence, and no other manager is contacted
-    unless a new cluster is forced.
+    """The startup options of a Raft member. If a log exists on disk, the member starts from that log. It contacts other
+    managers during startup only when a new cluster is being forced.
     """
 
     me: RaftPeer
@@ -70,7 +70,9 @@ def to_core_member(member: RaftPeer) -> raft.Member:
 
 
 JOINED_HARD_STATE = raft.HardState(term=1)
-"""The hard state that a joining member writes first, so that an empty log always means a lost one."""
+"""The hard state that a joining member writes before anything else. Because of this write, a log that is later found
+empty must have been lost.
+"""
 
 
 async def load_initial_state(start: MemberStartOptions, disk: LogStore, links: PeerLinks) -> InitialRaftState:

@@ -1,4 +1,4 @@
-"""Drives a Raft member's logical clock, waking the member only for ticks that matter.
+"""Drives a Raft member's logical clock, waking the member only when a tick can have an effect.
 
 The member sleeps until a tick can have an effect (`Raft.ticks_until_due`). Before it handles any other input, it
 delivers the elapsed ticks, so that no timeout includes time from before it started. Waking costs a third of a
@@ -32,8 +32,8 @@ class RaftTicker:
         self._last_tick_at = trio.current_time()
         """The time of the last tick that was delivered to the core."""
         self._planned_ticks = 0
-        """The number of ticks from the last delivered one to the next that matters. Up to this many at once are not
-        treated as a stall.
+        """The number of ticks between the last delivered tick and the next tick that can have an effect. If no more
+        than this many ticks have elapsed at once, the process is not considered to have stalled.
         """
         self._due_at = self._last_tick_at + tick_s
         self._check_at = inf

@@ -1,4 +1,5 @@
-"""Tracks proposals until they are passed to the store, and reads until their index arrives.
+"""Tracks pending Raft requests: proposals until their entries are passed to the store, and reads until their read index
+is known.
 
 The committed entry at a proposal's index determines its outcome. If the entry has the proposal's term, the proposal was
 committed; otherwise it never will be. Each request gets exactly one reply, within a bounded time after leadership is
@@ -70,7 +71,9 @@ class PendingProposals:
             self._by_index.pop(index)[1].fail(make_outcome_unknown_error())
 
     def fail_as_unknown(self, *, except_term: Term | None = None) -> None:
-        """Fail all proposals with an unknown outcome, except those from `except_term`, which are still in progress."""
+        """Fail the pending proposals with an "outcome unknown" error. Skip the proposals from the term `except_term`,
+        which are still in progress.
+        """
         for index in [index for index, (term, _, _) in self._by_index.items() if term != except_term]:
             self._by_index.pop(index)[1].fail(make_outcome_unknown_error())
 

@@ -35,7 +35,7 @@ class ProposeChanges(Request[tuple[TransactionResult, ...]]):
     groups: tuple[Transaction, ...]
     term: int | None = None
     audit: AuditedRequest | None = field(factory=_find_audited_request, eq=False, repr=False, kw_only=True)
-    """The request whose audit record the store appends to each transaction.
+    """The API request that is being audited. The store appends its audit record to each transaction.
 
     It defaults to the request that the proposing job is serving, so that no handler can commit a change without its
     record.

@@ -52,8 +52,8 @@ class PendingProposal:
     """A callback that runs before the reply is sent, even if the proposer has canceled."""
 
     def record_results(self, results: Sequence[TransactionResult]) -> None:
-        """Record the results of the next applied entry, and reply once all are in. A proposal's entries are applied in
-        order.
+        """Record the results of the proposal's next applied entry, and reply to the proposer once every entry has been
+        applied. A proposal's entries are applied in order.
         """
         self.results += results
         if len(self.results) == len(self.groups):
@@ -96,8 +96,8 @@ class ProposalTracker:
         return number, number + data
 
     def pop_entry(self, entry_id: bytes) -> tuple[PendingProposal, Sequence[Transaction]] | None:
-        """Remove and return the proposal and transactions of an entry that was committed or failed. Return None if
-        another member proposed it or it was already failed.
+        """Remove a committed or failed entry from the tracker, and return its proposal and transactions. Return None if
+        another member proposed the entry, or if the entry has already been marked as failed.
         """
         return self._waiting.pop(entry_id, None)
 

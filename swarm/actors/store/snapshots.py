@@ -27,8 +27,8 @@ SNAPSHOT_SEGMENT_OBJECTS_MAX = 500
 SNAPSHOT_SEGMENT_TARGET_BYTES = 1024 * 1024
 """The amount of secret and config data at which a snapshot segment is ended, regardless of its object count."""
 AUDIT_PAGE_SIZE_MULTIPLIER = 8
-"""The factor by which an audit page's size is multiplied when it counts toward the size of a snapshot segment. It is
-chosen so that a segment holds about 1,000 audit records.
+"""The weight given to an audit page's size when the size of a snapshot segment is computed. The value is chosen so that
+a segment holds about 1,000 audit records.
 """
 _LENGTH_PREFIX_BYTES = 4
 

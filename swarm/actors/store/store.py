@@ -126,7 +126,9 @@ class StoreActor(Actor):
         self._applied = 0
         self._proposals = ProposalTracker(self._entropy.bytes(INCARNATION_ID_BYTES))
         self._unsent: deque[PendingProposal] = deque()
-        """The large proposals that still have entries to send. The first has sent at least one."""
+        """The queue of large proposals that still have log entries to send. The first proposal in the queue has already
+        sent at least one entry.
+        """
         self._watchers: dict[Sink[Committed], frozenset[Kind]] = {}
         """The tables that each watcher is interested in. The dict also keeps the watchers in order."""
         self._reads_queued: list[Later[StoreView]] = []
@@ -229,8 +231,8 @@ class StoreActor(Actor):
 
     @handles(_EntryFailed)
     def handle_entry_failed(self, message: _EntryFailed, _turn: Turn[None]) -> None:
-        """Report an entry's failure to the proposer. If the entry commits after all, it is decoded and applied like any
-        other.
+        """Report a log entry's failure to the proposer. If the entry is later committed anyway, it is decoded and
+        applied normally.
         """
         found = self._proposals.pop_entry(message.number)
         if found is not None:
@@ -354,7 +356,9 @@ class StoreActor(Actor):
 
     @handles(_ReadIndexResult)
     def handle_read_index(self, message: _ReadIndexResult, _turn: Turn[None]) -> None:
-        """Complete the reads whose index has already been applied, and keep the others waiting."""
+        """Complete the reads whose read index has already been applied. The remaining reads wait until the store
+        applies that index.
+        """
         if message.asking is not self._reads_in_flight:
             return  # This was requested before a restart, and newer reads may need a later index.
         self._reads_in_flight = []

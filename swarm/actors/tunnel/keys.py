@@ -53,7 +53,8 @@ class TunnelKeyring:
         self._publish_public_keys(self.own)
 
     def rotate_if_due(self, remotes: Sequence[TunnelRemote], devices: WireGuardDevices, now: Instant) -> bool:
-        """Generate a new key if one is due, or retire the older of two. Return True if the keys have changed.
+        """Generate a new tunnel key if a rotation is due, or retire the older key if there are two. Return True if the
+        keys have changed.
 
         A key is published only after its device exists.
         """
@@ -77,7 +78,9 @@ class TunnelKeyring:
         return TunnelKeyPair(generation, public, private, self._clock.now())
 
     def _save(self, keys: tuple[TunnelKeyPair, ...]) -> bool:
-        """Persist the keys and return True on success. A full disk only delays the rotation."""
+        """Persist the keys and return True on success. If the disk is full, the key rotation is postponed rather than
+        failed.
+        """
         try:
             self._store.save_tunnel_keys(keys)
         except StateDirError as error:

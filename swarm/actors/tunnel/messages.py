@@ -41,11 +41,14 @@ class TunnelKeySettings(Message):
 
 @frozen
 class LeaveTunnels(Request[None]):
-    """A request to remove all tunnels because the node is leaving its cluster. It completes when none is left."""
+    """A request to remove all tunnels because the node is leaving its cluster. The reply is sent once every tunnel has
+    been removed.
+    """
 
 
 class Underlay:
-    """The shared state that says where to send packets for another node: to its tunnel address, or unencrypted to its host.
+    """The shared state that determines where packets for another node are sent: to the node's tunnel address, or
+    unencrypted to its host address.
 
     This object outlives the `tunnel` actor, which is the only caller of `set_reachable`. Other actors call
     `set_requirements` and `get_peer_address`, and add a callback to `on_change`.
@@ -96,7 +99,9 @@ class Underlay:
         self.on_want()
 
     async def wait_until_settled(self) -> None:
-        """Wait, for at most `TUNNEL_SETUP_TIMEOUT_S`, until all setup that needs no reply from other nodes is done."""
+        """Wait until the local part of the tunnel setup is done, that is, every step that needs no reply from another
+        node. Wait for at most `TUNNEL_SETUP_TIMEOUT_S`.
+        """
         with trio.move_on_after(TUNNEL_SETUP_TIMEOUT_S):
             await self._settled.wait()
 
@@ -122,8 +127,8 @@ class Underlay:
         )
 
     def list_unreachable(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
-        """Return the peers that have a key but no handshake, and the peers that have a handshake but do not reply
-        inside the tunnel.
+        """Return two sets of unreachable peers. Peers in the first set have a key but have not completed a handshake.
+        Peers in the second set have completed a handshake but do not reply through the tunnel.
         """
         if self.why_not:
             return frozenset(), frozenset()

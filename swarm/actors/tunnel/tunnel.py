@@ -42,9 +42,11 @@ from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 log = logging.getLogger("swarm.tunnel")
 
 FAST_CHECK_INTERVAL_S = 0.2
-"""Seconds between checks while new keys are being tried."""
+"""Seconds between tunnel checks while waiting for a handshake with new keys."""
 FAST_CHECK_DURATION_S = 10.0
-"""Seconds after which a key without a handshake is checked less often, since its node is down or a firewall blocks it."""
+"""Seconds to keep checking frequently for a handshake with a new key. After that, the peer is assumed to be down or
+blocked by a firewall, and is checked less often.
+"""
 CHECK_INTERVAL_S = 5.0
 """Seconds between routine checks, which restore devices that were removed."""
 ROTATION_CHECK_INTERVAL_S = 1.0
@@ -106,7 +108,9 @@ class TunnelActor(Actor):
         self._remotes: Mapping[NodeId, TunnelRemote] = {}
         """The remote nodes as of the last successful operation."""
         self._resolved_at = self._changed_at = -math.inf
-        """The monotonic times at which addresses were last resolved, and at which a node or key last changed."""
+        """The monotonic times of the last address resolution (`_resolved_at`) and of the last change to a node or key
+        (`_changed_at`).
+        """
         self._logged_unresponsive_hosts: frozenset[str] = frozenset()
         """The unresponsive hosts that have already been logged."""
         self._echo_job: trio.CancelScope | None = None
@@ -139,7 +143,7 @@ class TunnelActor(Actor):
     # --- desired state ----------------------------------------------------------------------------------------------
     @handles(TunnelKeySettings)
     def handle_keys_wanted(self, message: TunnelKeySettings, turn: Turn[None]) -> None:
-        """Store the key settings, and generate a new key if they require one."""
+        """Store the tunnel key settings, and generate a new key if the settings require it."""
         if message != self._keys.settings:
             self._keys.settings = message
             self._reconciler.trigger()
@@ -210,8 +214,8 @@ class TunnelActor(Actor):
     async def _probe_tunnels(
         self, state: _TunnelState, remotes: Mapping[NodeId, TunnelRemote], devices: WireGuardDevices
     ) -> frozenset[NodeId]:
-        """Return the nodes that reply inside the tunnels or have replied before. Earlier replies count because a peer's
-        daemon may be down temporarily.
+        """Probe the tunnels, and return the nodes that replied to this probe or to an earlier probe. Earlier replies
+        count because a peer's daemon may be down temporarily.
         """
         found = find_reachable_addresses(state.own, remotes, devices, state.jump.adjust_time(self._clock.now()))
         asked = {addresses[":" in remotes[id].host]: id for id, addresses in found.items() if id not in state.open}
@@ -240,8 +244,8 @@ class TunnelActor(Actor):
         log.warning("temporarily unable to set up tunnels to other nodes: %s", problem)
 
     def _handle_reconcile_result(self, outcome: tuple[WireGuardDevices, _TunnelState] | LinkError) -> None:
-        """Publish which nodes are reachable, and schedule the next check. After two consecutive failures, ordinary
-        networks fall back to unencrypted traffic.
+        """Publish which nodes are reachable, and schedule the next check. After two consecutive failures, networks that
+        do not require encryption fall back to unencrypted traffic.
         """
         if isinstance(outcome, LinkError):
             self._state = evolve(self._state, remotes=None, ways=frozenset(), ports=frozenset())
@@ -269,8 +273,8 @@ class TunnelActor(Actor):
         self._schedule_check(remotes)
 
     def _schedule_check(self, remotes: Mapping[NodeId, TunnelRemote]) -> None:
-        """Schedule the next check: soon while keys are being tried, otherwise in a few seconds, and not at all if there
-        are no tunnels.
+        """Schedule the next tunnel check. The check runs soon if a handshake with a new key is pending, and otherwise
+        in a few seconds. No check is scheduled if there are no tunnels.
         """
         silent = frozenset(remote.host for id, remote in remotes.items() if not self._underlay.has_working_tunnel(id))
         has_two = any(len(remote.keys) > 1 for remote in remotes.values())

@@ -40,7 +40,7 @@ from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import csi_plugins as api
 
 CALL_START_WINDOW_S = 10.0
-"""Seconds within which a node may start a call."""
+"""The length in seconds of the window in which a node may start a CSI call after receiving permission."""
 CSI_CALL_EXPIRY_S = 1.1 * (CALL_START_WINDOW_S + CSI_CALL_TIMEOUT_S) + 5.0
 """Seconds after which a call is certain to have ended, allowing for 10% clock drift between nodes."""
 
@@ -51,9 +51,11 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
         self._issued_at: dict[str, float] = {}
-        """The monotonic time at which this leader first saw each call in progress, or allowed it to start."""
+        """The monotonic time at which this leader first saw each in-progress CSI call, or gave a node permission to
+        start the call.
+        """
         self._unstarted: set[str] = set()
-        """The calls issued under this leader that no node has been allowed to start yet."""
+        """The CSI calls that this leader has issued but has not yet given any node permission to start."""
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.DRIVER_VOLUME})), window=STORE_WATCH_WINDOW)
@@ -100,8 +102,8 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
     # --- calls -----------------------------------------------------------------------------------------------------
     @handles(api.StartCsiCall)
     def begin_call(self, request: api.StartCsiCall, turn: Turn[float]) -> None:
-        """Reply with the seconds that the node has left to start its call. For a call issued under this leader, the
-        window opens with the first request.
+        """Reply with the number of seconds that the node has left to start its CSI call. If this leader issued the
+        call, the countdown begins when the node first asks for permission.
         """
         self._serve_read(turn, False, lambda view: self._compute_start_window_remaining_s(request.ticket))
 
@@ -129,7 +131,9 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
         return _build_volume_transaction(volume, after)
 
     def _expire_call(self, name: str, ticket: str) -> None:
-        """Fail a call whose result was never reported, once it is certain to have ended."""
+        """Mark a CSI call as failed if its result was never reported. This happens only once the call can no longer be
+        running.
+        """
         if ticket in self._issued_at:
             left_s = self._issued_at[ticket] + CSI_CALL_EXPIRY_S - self._clock.monotonic()
             if left_s > 0:  # the call started late
@@ -164,8 +168,8 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
 
     @handles(api.ConfirmVolume)
     def confirm_volume(self, request: api.ConfirmVolume, turn: Turn[str]) -> None:
-        """Reply with the reason why a task must wait for its volume, if any. A node's view may be stale, so it asks
-        before each start.
+        """Reply with the reason why a task must wait for its CSI volume, if there is any. A node sends this request
+        before each task start, because its own view of the volume may be stale.
         """
         node = self._get_calling_node(turn)
         self._serve_read(turn, False, lambda view: check_volume_attached(view, request.volume, node, request.task_id))
@@ -204,7 +208,9 @@ def _build_volume_transaction(old_volume: CsiVolume | None, new_volume: CsiVolum
 
 
 def build_csi_assignments(view: StoreView, node: NodeId) -> api.CsiAssignments:
-    """Build all of a node's CSI work. It includes only the volume fields and secrets that the node needs."""
+    """Build the complete set of CSI assignments for a node. The assignments include only the volume fields and secrets
+    that the node needs.
+    """
     attached: list[api.CsiAssignment] = []
     gone: list[api.CsiAssignment] = []
     calls: list[api.CsiAssignment] = []

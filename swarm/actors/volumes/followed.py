@@ -30,8 +30,8 @@ class WorkPublisherActor(OperatorApiActor, Generic[T]):
         super().__init__(manager)
         self._followers: dict[NodeId, Sink[T]] = {}
         self._sent: dict[NodeId, T] = {}
-        """The last work list that was delivered to each node. A node that has received none yet may still be acting for
-        an earlier leader.
+        """The last work list that was delivered to each node. A node without an entry may still be working from an
+        earlier leader's list.
         """
 
     def _get_calling_node(self, turn: Turn[Any] | StreamTurn[Any]) -> NodeId:
@@ -48,7 +48,7 @@ class WorkPublisherActor(OperatorApiActor, Generic[T]):
         sink.on_close(remove_follower)
 
     def _send_work_list(self, node: NodeId, tasks: T) -> None:
-        """Send a follower its work list, unless it already has that list or has closed its stream."""
+        """Send a subscribed node its work list, unless the node already has that list or has closed its stream."""
         if node in self._followers and tasks != self._sent.get(node):
             self._sent.pop(node, None)
             if self._followers[node].offer(tasks):

@@ -39,7 +39,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         self._requests_version: Version | None = None
         """The version of the store from which `_requests` was derived."""
         self._wants_reports = False
-        """Whether all managers can store generations. Once they can, an older manager cannot join."""
+        """True once all managers run a version that can store volume generations, so that nodes should report their
+        directories. From then on, older managers cannot join the cluster.
+        """
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.VOLUME, Kind.NODE})), window=STORE_WATCH_WINDOW)
@@ -56,7 +58,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
     @handles(api.FollowVolumeRequests)
     def follow(self, request: api.FollowVolumeRequests, turn: StreamTurn[api.VolumeRequests]) -> None:
-        """Stream the calling node's volume requests to it from now on."""
+        """Subscribe the calling node to the stream of its volume requests."""
         node, view = self._get_calling_node(turn), self._local_view()
         self._add_follower(node, turn.sink)
         # reuse the cached requests, because all nodes subscribe to a new leader at once
@@ -98,7 +100,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
     @handles(api.AdmitTask)
     def admit(self, request: api.AdmitTask, turn: Turn[api.TaskAdmission]) -> None:
-        """Decide whether a task may start on the directories that its node has."""
+        """Decide whether a task may start, based on the volume directories that its node reports."""
         node_id, directories = self._get_calling_node(turn), check_directories(request.directories)
 
         def decide(view: StoreView) -> tuple[Transaction, api.TaskAdmission]:
@@ -161,7 +163,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
     @handles(api.ReportVolumeQuarantined)
     def store_quarantine(self, request: api.ReportVolumeQuarantined, turn: Turn[None]) -> None:
-        """Record the name under which a node has quarantined its former primary, or why it could not."""
+        """Record the name under which a node has quarantined a volume's former primary directory, or the reason why the
+        quarantine failed.
+        """
         node, error = self._get_calling_node(turn), truncate_status_text(request.error)
         self._commit_report(turn, lambda view: apply_quarantine_report(view, request.volume, node, request.name, error))
 

@@ -68,11 +68,13 @@ class NodeDirectories:
         self._reported_to = -1
         """The value of `_leader_number` when the last report was delivered."""
         self._sent: tuple[VolumeDirectory, ...] | None = None
-        """The directories as the store last received them; None if that is uncertain."""
+        """The directory list that was last delivered to the cluster store, or None if it is unknown what the store
+        received.
+        """
         self._sent_at = 0.0
 
     def update_settings(self, requests: VolumeRequests) -> None:
-        """Record what the leader wants reported and measured, and wake the scan loop if necessary."""
+        """Store the leader's settings for directory reports and measurements, and wake the scan loop if necessary."""
         has_changed = (requests.wants_report, requests.measured) != (self._wants_report, self._measured)
         self._wants_report, self._measured = requests.wants_report, requests.measured
         if has_changed or not self._is_known_to_leader():
@@ -114,7 +116,9 @@ class NodeDirectories:
             await self.report()
 
     async def report(self) -> None:
-        """Send the leader the current directories, if it wants them. Raises `SwarmError`."""
+        """Report this node's current volume directories to the leader, if the leader has requested reports. Raises
+        `SwarmError`.
+        """
         if not self._wants_report:
             return
         async with self._sending:
@@ -132,7 +136,9 @@ class NodeDirectories:
         )
 
     async def apply(self, request: SupersedeRequest | PromotionRequest | DirectoryDeletionRequest) -> None:
-        """Carry out a volume request that changes markers. Raises `SwarmError`."""
+        """Execute a request to supersede, promote or delete a volume directory, which changes the volume's markers.
+        Raises `SwarmError`.
+        """
         match request:
             case SupersedeRequest():
                 await self._run_storage_procedure(
@@ -219,7 +225,9 @@ class NodeDirectories:
 def make_node_directories(
     node: NodeContext, managers: ManagerPool, executors: Iterable[Executor]
 ) -> NodeDirectories | None:
-    """Return the node's volume directories, which the agent and the transfer agent share; None if the node has no engine."""
+    """Create the `NodeDirectories` object that the agent and the transfer agent share. Return None if the node has no
+    Docker Engine.
+    """
     for executor in executors:
         if isinstance(executor, SharesImages) and executor.engine_socket:
             access = node.ports.make_volume_access(executor)

@@ -54,8 +54,8 @@ TRANSIENT_ERROR_GRACE_S = {FailureKind.VOLUME_IN_USE: 5.0, FailureKind.UNKNOWN_T
 reported. A container may still be stopping, or the source node may not have received its request yet.
 """
 ABORTED_ROUND_DELAY_S = 600.0
-"""Seconds to wait before retrying an aborted replication round. Only a leader of an earlier release leaves the request
-in place that long.
+"""Seconds to wait before retrying an aborted replication round. The retry happens only if the leader runs an earlier
+release, because newer leaders withdraw the request before this delay ends.
 """
 
 VolumeTransferRequest: TypeAlias = (
@@ -153,14 +153,18 @@ class NodeVolumes:
                     del self._work[task]
 
     async def _offer_volume_data(self, task: VolumeMoveRequest | ReplicationRequest) -> None:
-        """Allow the target to fetch the data. The request is repeated, because the transfer process may have restarted."""
+        """Allow the target node to fetch the volume's data. The offer is resent to the transfer process periodically,
+        because that process may have restarted.
+        """
         _, request = _build_transfer_request(task)
         while True:
             await self._transfers.ask_transfer(request)
             await trio.sleep(RETRY_DELAY_MAX_S)
 
     async def _clean_up_move(self, task: IncomingVolume) -> None:
-        """Delete the leftovers of a move. If that fails, the next move to this node deletes them."""
+        """Delete the data that a volume move left behind on this node. If the deletion fails, the next move to this
+        node deletes the data.
+        """
         if isinstance(result := await self._transfers.ask_transfer(transfer.CleanUpMove(task.volume)), Failure):
             log.warning("cannot delete the leftovers of the move of volume %s: %s", task.volume, result.text)
 
@@ -228,7 +232,9 @@ class NodeVolumes:
             await trio.sleep(QUICK_RETRY_DELAY_S)
 
     async def _report_result(self, result: Request[None] | None, *, is_error: bool) -> bool:
-        """Report the directories, then the result. Return whether the leader received them."""
+        """Report this node's directories to the leader, followed by the request's result. Return True if the leader
+        received both reports.
+        """
         try:
             try:
                 if self._directories is not None:
@@ -245,7 +251,7 @@ class NodeVolumes:
 
 
 def _build_transfer_request(task: VolumeTransferRequest) -> tuple[str, TransferRequest[Any]]:
-    """Return a task's description for the log, and its request to the transfer process."""
+    """Return a description of `task` for the log, and the corresponding request to send to the transfer process."""
     match task:
         case VolumeMoveRequest(volume=volume, ticket=token, generation=generation, successor=successor):
             what, is_final = f"volume {volume}", task.step is VolumeMovePhase.LAST

@@ -21,13 +21,17 @@ from swarm.wire.messages.volume_moves import DirectoryDeletionRequest, Promotion
 DIRECTORIES_PER_REPORT_MAX = 20_000
 """The maximum number of directories in one node's report."""
 DIRECTORIES_PER_VOLUME_MAX = 200
-"""The maximum number of directories of one volume on one node. Nodes quarantine at most 100 a day."""
+"""The maximum number of directories that one volume may have on one node. For comparison, a node quarantines at most
+100 directories a day.
+"""
 NAME_OR_TOKEN_LENGTH_MAX = 400
 """The maximum number of characters in a name or token. File names have at most 255 bytes."""
 
 
 def check_directories(directories: Sequence[VolumeDirectory]) -> list[VolumeDirectory]:
-    """Return the directories that services could mount. Raises INVALID if the report exceeds a limit."""
+    """Validate a node's directory report, and return only the directories that a service could mount. Raises INVALID if
+    the report exceeds a limit.
+    """
     counts = Counter(one.volume for one in directories)
     if len(directories) > DIRECTORIES_PER_REPORT_MAX or max(counts.values(), default=0) > DIRECTORIES_PER_VOLUME_MAX:
         text = (

@@ -21,7 +21,9 @@ GAUGE, COUNTER, INFO, HISTOGRAM = "gauge", "counter", "info", "histogram"
 
 
 Sample: TypeAlias = tuple[str, str, float]
-"""A (name suffix, labels, value) tuple, with the labels already formatted by `format_label`. A scrape has thousands."""
+"""A metric sample as a (name suffix, labels, value) tuple, with the labels already formatted by `format_label`. A
+single scrape contains thousands of samples.
+"""
 
 
 @frozen

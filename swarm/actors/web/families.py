@@ -37,8 +37,8 @@ from swarm.ports.system.own_usage import DaemonUsage
 from swarm.wire.messages.node import NodeStatusView
 
 REPORTED_SERVICES_MAX = 1_000
-"""The maximum number of services with their own samples. The rest are summed under `OTHER_SERVICES_LABEL`, which is not
-a valid service name.
+"""The maximum number of services that are reported individually. The remaining services are summed under the label
+`OTHER_SERVICES_LABEL`, which is not a valid service name.
 """
 OTHER_SERVICES_LABEL = "(others)"
 SECONDS_UNIT = "seconds"
@@ -46,9 +46,11 @@ BYTES_UNIT = "bytes"
 
 
 REPORTED_JOBS_MAX = 1_000
-"""The maximum number of jobs with their own samples."""
+"""The maximum number of jobs that are reported individually in the metrics."""
 REPORTED_VOLUMES_MAX = 1_000
-"""The maximum number of replicated volumes with their own samples. The same limit applies to blocked volumes."""
+"""The maximum number of replicated volumes that are reported individually in the metrics. The same limit applies to
+blocked volumes.
+"""
 
 
 def collect_node_metrics(
@@ -287,7 +289,9 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
 def _select_reported_services(
     services: Mapping[ServiceId, ServiceTally], lost_task_counts: Mapping[ServiceId, int]
 ) -> list[tuple[ServiceTally, int]]:
-    """Return the services that get their own samples, each with its number of lost tasks. A final entry sums up the rest."""
+    """Return the services to report individually, each with its number of lost tasks. A final entry holds the total for
+    all remaining services.
+    """
     shown: list[tuple[ServiceTally, int]] = []
     others, others_lost = ServiceTally(OTHER_SERVICES_LABEL, replicas=0), 0
     for id, one in services.items():

@@ -45,7 +45,9 @@ def parse_host_header(host: str) -> str:
 
 
 def _is_own_host(name: str, own_hostnames: Collection[str]) -> bool:
-    """Return True if no other site can have this hostname. An empty one is accepted, since browsers always send a name."""
+    """Return True if `name` is a hostname that cannot belong to another website. An empty name is accepted, because it
+    cannot come from a browser: browsers always send a hostname.
+    """
     if not name or name == LOCALHOST or name.endswith(f".{LOCALHOST}") or name in own_hostnames:
         return True
     with suppress(ValueError):
@@ -54,6 +56,8 @@ def _is_own_host(name: str, own_hostnames: Collection[str]) -> bool:
 
 
 def _is_navigation(request: HttpRequest) -> bool:
-    """Return True if a user is following a link from another site to this node, which reveals nothing to that site."""
+    """Return True if the request comes from a user following a link on another site. Such a request does not reveal the
+    response to that site.
+    """
     is_page = (request.header("Sec-Fetch-Mode"), request.header("Sec-Fetch-Dest")) == ("navigate", "document")
     return is_page and request.method in ("GET", "HEAD")

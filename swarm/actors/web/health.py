@@ -24,7 +24,7 @@ class HealthHandlers:
         yield Route("GET", "/ready", self.check_readiness)
 
     async def check_liveness(self, request: HttpRequest) -> HandlerResult:
-        """Respond with 200 unconditionally. A daemon that does not respond needs a restart."""
+        """Always respond with status 200. If the liveness check gets no response at all, the daemon needs a restart."""
         return text_response("ok\n")
 
     async def check_readiness(self, request: HttpRequest) -> HandlerResult:

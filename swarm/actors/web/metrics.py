@@ -1,4 +1,4 @@
-"""The `metrics` actor: collects a node's metrics on demand, as for `/metrics`.
+"""Implements the `metrics` actor, which collects a node's metrics on demand, for example to serve `/metrics`.
 
 The first request starts the background tracking of event loop delay and, on the leader, of the tasks of all services.
 After that, a request needs no scan of the store. Tracking stops after `IDLE_TIMEOUT_S` without requests, so an
@@ -54,7 +54,7 @@ COLLECT_TIMEOUT_S = 9.0
 MONITORING_FILE_TYPES = {"alerts.yml": "application/yaml", "dashboard.json": JSON_CONTENT_TYPE}
 """The content types of the Prometheus alert rules and the Grafana dashboard that match this version's metrics."""
 TASK_ACTOR_SEGMENT = "/task/"
-"""The path segment that identifies actors that each supervise one task."""
+"""The segment in an actor's path that marks the actor as the supervisor of a single task."""
 
 
 @frozen

@@ -70,7 +70,9 @@ def rotate_root(
 
 
 def _list_users(context: Context) -> list[str]:
-    """Return the names of all users, or an empty list if the managers cannot list them, as in releases without users."""
+    """Return the names of all users. Return an empty list if the managers cannot list users, for example because their
+    release has no user support.
+    """
     try:
         return [user.name for user in context.ask_or_raise(ListUsers(), DAEMON_REQUEST_TIMEOUT_S)]
     except SwarmError:

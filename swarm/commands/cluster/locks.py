@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 READY_STATE = "ready"
 READY_TIMEOUT_S = 15.0
-"""Seconds that `swarm unlock` waits for the manager to become ready. Without a quorum, that may never happen."""
+"""Seconds that `swarm unlock` waits for the manager to become ready. A manager without a quorum may never become ready."""
 POLL_INTERVAL_S = 0.2
 AUTOLOCK_NOTICE = (
     "managers are locked: each one needs the unlock key after a restart. `swarm unlock-key{}` shows the key. "

@@ -128,7 +128,9 @@ def _resolve_self_alias(context: Context, name: str) -> str:
 def set_availability(
     context: Context, names: Sequence[str], availability: Availability, wait: WaitOptions, stops_stuck: bool = False
 ) -> None:
-    """Activate, pause or drain nodes. Draining waits until their tasks run elsewhere, on none of the named nodes."""
+    """Activate, pause or drain nodes. When draining, wait until the nodes' tasks have moved to nodes that are not in
+    `names`.
+    """
     if availability is Availability.DRAIN and len(names) > 1:
         # Pause all the nodes first, or tasks would move from one draining node to the next.
         for id in _resolve_node_ids(context, names):
@@ -145,7 +147,9 @@ def set_availability(
 
 
 def _pause_if_active(spec: NodeSpec) -> NodeSpec:
-    """Return the spec with new tasks disallowed. Running tasks are not affected."""
+    """Return the node spec with its availability changed from active to paused, so that the node accepts no new tasks.
+    Running tasks are not affected.
+    """
     return evolve(spec, availability=Availability.PAUSE) if spec.availability is Availability.ACTIVE else spec
 
 
@@ -163,7 +167,9 @@ def set_role(context: Context, names: Sequence[str], role: Role) -> None:
 def _update_node_specs(
     context: Context, names: Sequence[str], change_spec: Callable[[NodeSpec], NodeSpec]
 ) -> list[NodeView]:
-    """Update each of the nodes, or none if a name is unknown. If an update is rejected, the earlier ones are still printed."""
+    """Update the specs of the named nodes. If any name is unknown, no node is updated. If an update is rejected, the
+    nodes that were already updated are still printed.
+    """
     done: list[NodeView] = []
     ids = _resolve_node_ids(context, names)
     try:
@@ -194,7 +200,7 @@ def update(
     role: str | None,
     refuse: str | None = None,
 ) -> None:
-    """Update a node's labels, availability or role, or the host privileges that it denies to tasks."""
+    """Update a node's labels, availability, role, or the list of host privileges that its tasks may not use."""
     with report_usage_errors():
         added = parse.parse_pairs(label_add, "--label-add")
         wanted_availability = (
@@ -226,7 +232,9 @@ def update(
 
 
 def warn_about_labels(labels: Mapping[str, str]) -> None:
-    """Warn about labels that no constraint can match. They are still accepted, since they may be notes for humans."""
+    """Warn about node labels that no placement constraint can match. Such labels are still accepted, because they may
+    be purely informational.
+    """
     for name, value in labels.items():
         if (problem := find_label_problem(name, value)) is not None:
             output.note(f"warning: {problem}")
@@ -244,7 +252,9 @@ def update_node_spec(context: Context, name: str, change_spec: Callable[[NodeSpe
 
 
 def remove(context: Context, names: Sequence[str], force: bool, now: float) -> None:
-    """Remove nodes, whose certificates are rejected from then on. If any name is unknown, no node is removed."""
+    """Remove nodes from the cluster. The cluster rejects their certificates from then on. If any name is unknown, no
+    node is removed.
+    """
     from swarm.commands.volumes.local import describe_node_volumes  # `node ls` starts faster without it
 
     done: list[Node] = []
@@ -260,7 +270,7 @@ def remove(context: Context, names: Sequence[str], force: bool, now: float) -> N
 
 
 def rotate_keys(context: Context, names: Sequence[str]) -> None:
-    """Rotate the keys of the nodes' encrypted tunnels. If no node is named, rotate those of all nodes."""
+    """Rotate the tunnel encryption keys of the named nodes, or of all nodes if `names` is empty."""
     nodes = context.ask(RotateTunnelKeys(tuple(_resolve_node_ids(context, names))))
     _show_updated_nodes(context, nodes, nodes)
 

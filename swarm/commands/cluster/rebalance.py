@@ -23,7 +23,9 @@ _FAILED_STATES = (TaskState.FAILED, TaskState.REJECTED)
 
 
 def rebalance(context: Context, service: str, plan: bool, wait: WaitOptions) -> None:
-    """Move the tasks, or with `plan` only show the moves. Stop at the first task that fails to run on its new node."""
+    """Rebalance tasks by moving them to better nodes. If `plan` is set, only print the planned moves. Stop at the first
+    task that fails to run on its new node.
+    """
     if plan:
         moves = context.ask(PlanRebalance(service))
         rows = [(move.task_name, move.source, move.target, move.why) for move in moves]
@@ -46,7 +48,9 @@ def _print_plan(rows: Sequence[tuple[str, ...]]) -> None:
 
 
 def _wait_for_move(context: Context, move: TaskMove, wait: WaitOptions) -> None:
-    """Wait until the replacement is running and the service is stable. If it fails, keep the old task and exit."""
+    """Wait until a moved task's replacement is running and the service is stable. If the replacement fails, keep the
+    old task and exit with an error.
+    """
     until = monotonic_seconds() + (wait.timeout_s or MOVE_TIMEOUT_S)
     while True:
         view = context.ask(GetTask(move.task_id))

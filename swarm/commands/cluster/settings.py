@@ -16,7 +16,7 @@ from swarm.model.specs import ClusterSettings
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 
 DEFAULT_REPLACE_AFTER = "default"
-"""The flag value that resets `--replace-after`, so that it follows the heartbeat period again."""
+"""The flag value that resets `--replace-after` to its default, which is derived from the heartbeat period."""
 REBALANCE_MODES = ("auto", "off")
 _DURATION_SETTINGS = ("heartbeat_period", "certificate_expiry", "replace_after", "tunnel_key_expiry")
 

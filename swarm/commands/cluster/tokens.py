@@ -19,7 +19,9 @@ LOOPBACK_PREFIXES = ("127.", "localhost:", "[::1]:")
 
 
 def show_token(context: Context, role: Role, rotate: bool, uses: int | None, expires: str | None) -> None:
-    """Show a role's join token, or create a limited one, and print the command to run on the new host."""
+    """Show a role's join token, or create a token with limited uses or lifetime, and print the command to run on the
+    new host.
+    """
     if uses is not None or expires is not None:
         if rotate:
             exit_with_usage_error(

@@ -27,8 +27,8 @@ def complete_choices(*values: str) -> Completer:
 
 
 def _make_name_completer(kind: str = "") -> Completer:
-    """Return a completer for the names of one kind of object. The kind defaults to the command's group, `secret` or
-    `config`.
+    """Return a completer for the names of one kind of object. If `kind` is empty, the name of the command group
+    (`secret` or `config`) is used as the kind.
     """
 
     def complete(ctx: click.Context, incomplete: str) -> list[str]:

@@ -32,7 +32,7 @@ T = TypeVar("T")
 DAEMON_REQUEST_TIMEOUT_S = 30.0
 """Seconds that a request waits for a leader: longer than any election, but short enough for interactive use."""
 UPDATE_ATTEMPTS_MAX = 5
-"""The maximum number of attempts at an update when other clients change the same object concurrently."""
+"""The maximum number of times to attempt an update that conflicts with concurrent changes by other clients."""
 
 
 class ExitCode(IntEnum):
@@ -44,7 +44,7 @@ class ExitCode(IntEnum):
     LOCKED = 5
     """The local manager is waiting for its unlock key."""
     INTERRUPTED = 130
-    """The shell convention: 128 plus the signal number of SIGINT."""
+    """The exit code after Ctrl-C. By shell convention, it is 128 plus the signal number of SIGINT."""
 
 
 _UNREACHABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED})
@@ -101,8 +101,8 @@ class Context:
             return client.ask(self._attach_message(request), timeout_s=timeout_s)
 
     def update_with_retry(self, build_request: Callable[[], Request[R]]) -> R:
-        """Send the request that `build_request` builds from freshly read state, retrying if another client wrote in
-        between.
+        """Send the update request that `build_request` builds from freshly read state. If another client modifies the
+        object concurrently, rebuild the request and retry.
         """
         for _ in range(UPDATE_ATTEMPTS_MAX - 1):
             try:
@@ -123,7 +123,8 @@ class Context:
     def stream(
         self, request: Subscribe[T], timeout_s: float | None = None, idle: Callable[[], None] | None = None
     ) -> Iterator[T]:
-        """Yield the daemon's items until it ends the stream. Raises `AskTimeout` after `timeout_s` seconds in total.
+        """Send a streaming request to the daemon, and yield each item until the stream ends. Raises `AskTimeout` after
+        `timeout_s` seconds in total.
 
         `idle` is called about once a second while no item arrives.
         """
@@ -178,13 +179,15 @@ def parse_path_flag(flag: str, text: str | None) -> Path | None:
 
 
 def choose_socket(socket: str | None, state_dir: str | None) -> str | None:
-    """Return the socket given directly or through its state directory, or None if neither was given."""
+    """Return the daemon's socket path, taken from `socket` or derived from `state_dir`. Return None if neither was given."""
     directory = parse_path_flag("--state-dir", state_dir)
     return str(directory / SOCKET_NAME) if socket is None and directory else socket
 
 
 def resolve_state_dir(state_dir: str | None) -> Path:
-    """Return the given state directory, or else the one that contains `SWARM_SOCKET`, or else the default."""
+    """Return the node's state directory. Use `state_dir` if it is given, otherwise the directory that contains
+    `SWARM_SOCKET`, and otherwise the default directory.
+    """
     socket = os.environ.get("SWARM_SOCKET")
     return parse_path_flag("--state-dir", state_dir) or (
         Path(socket).absolute().parent if socket else default_state_dir()
@@ -228,7 +231,9 @@ def exit_on_error() -> Iterator[None]:
 
 
 def _get_root_node_hint(error: SwarmError) -> str:
-    """Return a hint for a user who has no node of their own on a host where root has one."""
+    """Return a hint to rerun the command as root if the user's default socket could not be reached and root has a state
+    directory on this host. Otherwise return an empty string.
+    """
     own, asked = default_state_dir(), getattr(error, "path", "")
     if asked == str(own / SOCKET_NAME) and own != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
         return "root runs a node on this machine, or did so earlier: run the command as root to reach that node"

@@ -1,7 +1,7 @@
-"""Turns an expected error that no command has handled into an error line and an exit code.
+"""Converts an expected error that no command has handled into an error message and an exit code.
 
-Every command runs below `ErrorReportingGroup` in `cli.py`, which calls this module.
-Exception groups are looked into, since every nursery wraps what passes through it. Only a bug keeps its traceback.
+Every command runs under `ErrorReportingGroup` in `cli.py`, which calls this module. Exception groups are unwrapped,
+because Trio nurseries wrap every exception that propagates through them. A traceback is shown only for bugs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ _CLEAN_EXIT_EXCEPTIONS = (SystemExit, KeyboardInterrupt, click.ClickException, c
 
 
 def exit_if_expected(error: BaseException) -> None:
-    """Exit for an expected error, or a group of them. Return if any of the errors indicates a bug."""
+    """Exit the process if `error` is an expected error or a group of expected errors. Return normally if any of the
+    errors indicates a bug.
+    """
     from swarm.ports.network.net import DialError  # Imported here because it loads trio.
 
     errors = flatten_errors(error)

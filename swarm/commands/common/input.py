@@ -8,8 +8,8 @@ from pathlib import Path
 SECRET_BYTES_MAX = 64 * 1024
 """The maximum size of a secret. Tokens and passphrases are single lines, and registry credentials a few kilobytes."""
 PAYLOAD_BYTES_MAX = 2 << 20
-"""The maximum size of a payload to read. It exceeds the limit for a service, so that the managers report the error, but
-is harmless to read by mistake.
+"""The maximum number of bytes to read from a payload file. The value is higher than the size limit for a service, so
+that an oversized payload is rejected by the managers. It is still low enough that reading the wrong file does no harm.
 """
 
 

@@ -23,7 +23,7 @@ _PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*(json\s+)?\.(\w*)\s*\}\}")
 _DOCKER_COLUMN_ALIASES = {
     "image": "runs", "managerstatus": "manager", "createdat": "created", "updatedat": "updated", "endpoint": "ports",
 }  # fmt: skip
-"""A mapping from Docker's column names to the equivalent columns here."""
+"""A mapping from Docker's column names to the equivalent `swarm` column names."""
 _PREFIX_MATCH_KEYS = ("id", "name")
 """The filter keys that match on a prefix of the value."""
 

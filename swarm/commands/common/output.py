@@ -29,7 +29,9 @@ from swarm.model.ids import SHORT_ID_LENGTH as SHORT_ID_LENGTH
 
 _SECRET_FIELDS = frozenset({"registry_auth", "root_key"})
 _HEX_FIELDS = frozenset({"raft_id"})
-"""The 63-bit fields, of which JSON parsers would keep only 53 bits. They are printed in hex, as in logs and errors."""
+"""The names of the 63-bit integer fields. JSON parsers would keep only 53 bits of such a number, so these fields are
+printed as hex strings, as in logs and error messages.
+"""
 
 
 def to_json(value: Any) -> Any:
@@ -74,7 +76,9 @@ _TYPE_TAGS_BY_CLASS = {
 
 
 def _get_type_tag(value: Any) -> dict[str, str]:
-    """Return the `type` entry that identifies a union member, which its fields alone would not."""
+    """Return the `type` entry that identifies which member of a union `value` is. The value's fields alone would be
+    ambiguous.
+    """
     name = _TYPE_TAGS_BY_CLASS.get(type(value).__name__)
     return {"type": name} if name else {}
 
@@ -98,7 +102,7 @@ def is_terminal(stderr: bool) -> bool:
 
 
 def exit_if_reader_gone() -> None:
-    """Exit if the reader of the output pipe is gone, even if there is nothing to write."""
+    """Exit if the reader has closed the output pipe. This is detected even when there is nothing to write."""
     watched = select.poll()
     watched.register(sys.stdout.fileno(), 0)
     if any(what & select.POLLERR for _, what in watched.poll(0)):
@@ -107,7 +111,7 @@ def exit_if_reader_gone() -> None:
 
 
 def flush_stdout() -> bool:
-    """Flush stdout. Return False if its reader is gone, in which case later output is discarded."""
+    """Flush stdout. Return False if the reader has closed the pipe, in which case later output is discarded."""
     try:
         sys.stdout.flush()
     except BrokenPipeError:

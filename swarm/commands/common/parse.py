@@ -1,6 +1,6 @@
 """Parses command-line values: durations, sizes, CPU counts, key=value pairs, ports and mounts.
 
-Every function raises `ValueError` with the invalid text and an example of a valid one.
+On invalid input, every function raises a `ValueError` whose message quotes the input and gives a valid example.
 """
 
 from __future__ import annotations
@@ -328,7 +328,9 @@ def get_device_target(device: str) -> str:
 
 
 def get_security_option_key(option: str) -> str:
-    """Return the key by which a later option replaces an earlier one. Label options do not replace each other."""
+    """Return the key that identifies a security option. A later option replaces an earlier option with the same key.
+    Label options never replace each other.
+    """
     return option if option.startswith("label=") else option.partition("=")[0]
 
 

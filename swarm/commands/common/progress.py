@@ -36,44 +36,49 @@ from swarm.wire.messages.control import (
 T = TypeVar("T")
 
 STABLE_PERIOD_MIN_S = 1.0
-"""The minimum seconds that all desired tasks must have been running, regardless of the service's settings. A program
-that cannot start exits within this time.
+"""The minimum number of seconds that all desired tasks must have been running before a service counts as converged,
+regardless of the service's settings. A program that fails at startup exits within this time.
 """
 STALL_GRACE_S = 30.0
-"""Seconds that a service may be stalled before a wait without a timeout gives up. What it depends on may still be starting.
+"""Seconds to keep waiting for a stalled service when no timeout was given. The grace period is needed because the
+service's dependencies may still be starting.
 """
 SHORT_STALL_GRACE_S = 1.0
-"""The stall grace period while other services are still pending. The service may depend on one of them, so it is
-checked again later.
+"""Seconds to keep waiting for a stalled service while other services are still pending. The stalled service may depend
+on a pending service, so it is checked again later.
 """
 RESUBSCRIBE_ATTEMPTS_MAX = 60
-"""The maximum number of attempts to reopen a broken progress stream. With the delays this is half a minute, enough for
-an upgrade.
+"""The maximum number of attempts to reopen a broken progress stream. Including the retry delays, the attempts take
+about half a minute, which is long enough for an upgrade.
 """
 RESUBSCRIBE_DELAY_S = 0.5
 STREAM_HEALTHY_AFTER_S = 30.0
 """Seconds after which a stream is considered healthy and the attempt counter is reset."""
 REMINDER_INTERVAL_S = 10.0
-"""Seconds of silence after which the last line is repeated when there is no terminal, because a silent log looks like a
-hang.
+"""Seconds without output after which the last progress line is repeated when there is no terminal. Without the
+reminder, the command would appear to hang.
 """
 _RETRYABLE_CODES = frozenset(
     {ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.OVERRUN, ErrorCode.ACTOR_DIED, ErrorCode.TIMEOUT}
 )
 LOG_TAIL_LINES = 5
-"""The number of a failed task's last output lines shown with the error: enough for a message and its origin."""
+"""The number of trailing output lines of a failed task to show with the error. This is enough to include an error
+message and where it came from.
+"""
 LOG_TAIL_TIMEOUT_S = 3.0
 _VOLATILE_TEXT_PATTERN = re.compile(r"\b\d+ s\b|\b(?=[a-z]*\d)[0-9a-z]{12,}\b")
 """Matches countdowns and IDs. They differ for each task or container, and would make the same error look new each time."""
 IMMEDIATE_LINES_MAX = 5
-"""The number of lines printed immediately when there is no terminal. Later ones are `REMINDER_INTERVAL_S` apart, since
-a log keeps them all.
+"""The number of progress lines that are printed without delay when there is no terminal. Later lines are printed
+`REMINDER_INTERVAL_S` apart, to avoid flooding a log file.
 """
 
 
 @frozen
 class WaitOptions:
-    """Specifies how a command waits: not at all, until the timeout, or (with no timeout) until the service stalls."""
+    """The options that control how a command waits for convergence. The command can return immediately, wait until a
+    timeout, or (with no timeout) wait until the service stalls.
+    """
 
     detach: bool = False
     timeout_s: float | None = None
@@ -81,7 +86,7 @@ class WaitOptions:
     until_s: float | None = None
     """The deadline in monotonic seconds, set once the wait has started."""
     patience_s: float = STALL_GRACE_S
-    """Seconds that a service may be stalled when there is no timeout."""
+    """Seconds to keep waiting for a stalled service if no timeout was given."""
 
     def start_timer(self) -> WaitOptions:
         """Return these options with the deadline set. All waits that use the result share one timeout."""
@@ -108,8 +113,8 @@ class ProgressDisplay:
         self._began_s = self._printed_at_s = clock()
 
     def show(self, text: str) -> None:
-        """Replace the progress line. Without a terminal, print it only if it differs from earlier lines by more than a
-        countdown or an ID.
+        """Replace the progress line with `text`. When there is no terminal, print `text` only if it is new. A line that
+        differs from an earlier line only in a countdown or an ID is not considered new.
         """
         text = output.sanitize(text)
         if self._quiet or text == self._last:
@@ -158,9 +163,9 @@ class _ServiceStalled(Exception):
 
 
 def wait_for_service(context: Context, service: Service, wait: WaitOptions, removal: bool = False) -> None:
-    """Wait until the service has converged or, with `removal`, until it is gone.
+    """Wait until the service has converged or, if `removal` is set, until it has been removed.
 
-    If that does not happen, exit with the exit code for the reason.
+    If the wait fails, exit with the exit code that matches the cause.
     """
     try:
         _follow_service(context, service, wait, removal)
@@ -236,8 +241,8 @@ def _compute_stable_period_s(service: Service, wait: WaitOptions) -> float:
 
 
 def wait_for_services(context: Context, services: Sequence[Service], wait: WaitOptions) -> None:
-    """Wait until all services have converged. A failure does not stop the wait for the others; the command fails at the
-    end.
+    """Wait until all services have converged. If a service fails, keep waiting for the remaining services, and exit
+    with an error at the end.
     """
     if len(services) == 1:
         wait_for_service(context, services[0], wait)
@@ -270,7 +275,9 @@ def wait_for_services(context: Context, services: Sequence[Service], wait: WaitO
 def _iter_regressed_services(
     context: Context, converged_services: Sequence[Service], wait: WaitOptions
 ) -> Iterator[Service]:
-    """Yield the services that converged but regressed while others were awaited. Stop once the timeout has expired."""
+    """Yield the services that converged earlier but regressed while the command was waiting for other services. Stop
+    once the timeout has expired.
+    """
     for service in converged_services:
         try:
             now = next(iter_progress(context, WatchService(service.id), wait, ProgressDisplay(quiet=True)), None)
@@ -281,14 +288,14 @@ def _iter_regressed_services(
 
 
 def _is_service_failure_exit(exit_error: SystemExit) -> bool:
-    """Return True if the exit was for a failed service. Any other exit is re-raised and stops the whole command."""
+    """Return True if `exit_error` reports a failed service. Re-raise any other `SystemExit`, which stops the whole command."""
     if exit_error.code != ExitCode.FAILED:
         raise exit_error
     return True
 
 
 def _print_log_tail(context: Context, task: TaskId) -> None:
-    """Print the last output lines of the task that failed last, if its node can still provide them."""
+    """Print the last output lines of the most recently failed task, if its node can still provide them."""
     if not task:
         return
     try:
@@ -348,7 +355,9 @@ def _format_remaining_count(progress: DrainProgress) -> str:
 
 
 def exit_after_interrupt(continuing_message: str, follow_hint: str) -> NoReturn:
-    """Exit after Ctrl-C, noting that the change continues. This is not an error and undoes nothing."""
+    """Exit after Ctrl-C, and tell the user that the change continues in the background. The interruption is not
+    reported as an error, and nothing is rolled back.
+    """
     output.note(f"no longer waiting: {continuing_message}; {follow_hint}")
     raise SystemExit(int(ExitCode.NOT_CONVERGED))
 

@@ -16,22 +16,24 @@ if TYPE_CHECKING:
     from typing import TextIO
 
 OUTPUT_ERRNOS = frozenset({errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EFBIG, errno.EDQUOT, errno.EBADF})
-"""The stdout errors that are not bugs: the reader is gone, the disk is full, or stdout was closed from the start."""
+"""The error numbers of stdout write failures that do not indicate a bug: the reader closed the pipe, the disk is full,
+or stdout was already closed at startup.
+"""
 DEFAULT_TERMINAL_WIDTH = 80
 """The number of columns assumed for a terminal that does not report its width."""
 RUNS_COLUMN_HEADER = "RUNS"
-"""The header of the column of images and commands, which is the first to be truncated."""
+"""The header of the table column that shows images and commands. This column is truncated first when a table is too wide."""
 RUNS_COLUMN_WIDTH_MIN = 12
 ERROR_COLUMN_HEADER = "ERROR"
-"""The header of the column that is truncated next. It loses its middle, since an error starts with the action and ends
-with the cause.
+"""The header of the error column, which is truncated after the RUNS column when a table is too wide. Text is removed
+from the middle, because an error message starts with the action and ends with the cause.
 """
 ERROR_COLUMN_WIDTH_MIN = 40
 
 
 def run_and_flush(run: Callable[[], object]) -> None:
-    """Call `run`, then flush stdout. If writing fails, print one line and exit with code 1, unless the reader just
-    stopped early (`swarm node ls | head -1`).
+    """Call `run`, then flush stdout. If writing fails, print a one-line error and exit with code 1. A reader that
+    closes the pipe early, as in `swarm node ls | head -1`, is not treated as an error.
     """
     try:
         run()
@@ -97,8 +99,8 @@ def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, whole: 
 
 
 def measure_width(text: str) -> int:
-    """Return the number of terminal columns that `text` occupies. Wide characters, such as Chinese ones, take two, and
-    combining accents none.
+    """Return the number of terminal columns that `text` occupies. Wide characters, such as Chinese characters, take two
+    columns. Combining accents have zero width.
     """
     if text.isascii():
         return len(text)
@@ -110,9 +112,10 @@ def _compute_column_widths(table: Sequence[Sequence[str]]) -> list[int]:
 
 
 def fit_table(table: list[tuple[str, ...]], width_max: int) -> list[tuple[str, ...]]:
-    """Narrow a table, whose first row is the header, if it is wider than `width_max` columns.
+    """Shrink a table to fit in `width_max` terminal columns. The first row of `table` is the header.
 
-    Empty columns are dropped first, then the RUNS column is truncated, then errors lose their middle.
+    Empty columns are dropped first, then the RUNS column is truncated, and finally error messages are shortened in the
+    middle.
     """
     if _compute_table_width(table) > width_max and len(table) > 1:
         filled = [any(column[1:]) for column in zip(*table, strict=True)]

@@ -184,7 +184,9 @@ def _build_volume_mount(item: ComposeValue, source: str, target: str, scope: Com
 
 
 def _build_csi_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope) -> Mount | None:
-    """Build the mount for a CSI volume: one that the stack declares, an external one, or any volume of a group."""
+    """Build the mount for a CSI volume. The source may be a volume that the stack declares, an external volume, or a
+    volume group from which any volume can be used.
+    """
     if parse_volume_group(source):
         return Mount(target, source, MountType.CLUSTER)
     mount = _build_volume_mount(item, source, target, scope)

@@ -18,16 +18,18 @@ service.
 """
 
 PartReplacer: TypeAlias = Callable[[Value], Value]
-"""A function that returns the service with one of its parts replaced by the given value."""
+"""A function that takes a replacement for one part of a service definition, and returns the definition with that part
+replaced.
+"""
 
 
 def find_error_cause(
     element: ComposeValue, still_fails: Callable[[Value], bool], substitute: PartReplacer = lambda value: value
 ) -> ComposeValue:
-    """Return the smallest part of `element` that causes an error. `still_fails` reports whether a service still has
-    that error.
+    """Return the smallest part of `element` that causes a validation error. `still_fails` reports whether a modified
+    service definition still has that error.
 
-    If two parts conflict, the later one is blamed.
+    If two parts conflict with each other, the later part is returned.
     """
     for part, rest, inner in reversed([*_iter_parts(element)]):
         if not still_fails(substitute(rest)):

@@ -51,7 +51,9 @@ def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
 
 
 def preserve_schedule_pause(stored: CronSchedule | None, desired: CronSchedule | None) -> CronSchedule | None:
-    """Return the file's schedule, still paused if the stored one is paused. A deploy never resumes a schedule."""
+    """Return the desired cron schedule, marked as paused if the stored schedule is paused. A deploy never resumes a
+    schedule.
+    """
     if stored is None or desired is None:
         return desired
     return evolve(desired, is_paused=desired.is_paused or stored.is_paused)

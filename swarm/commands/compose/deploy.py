@@ -38,7 +38,9 @@ def parse_mode(element: ComposeValue, replicas: ComposeValue) -> ServiceMode:
 
 
 def parse_endpoint_mode(element: ComposeValue) -> EndpointMode:
-    """Parse the endpoint mode. `vip` is the default and maps to `AUTO`, so it never causes a file to be rejected."""
+    """Parse the endpoint mode. The default, `vip`, is mapped to `AUTO`, so specifying `vip` never causes a file to be
+    rejected.
+    """
     return EndpointMode.DNSRR if element.read_keyword("vip", "dnsrr", default="vip") == "dnsrr" else EndpointMode.AUTO
 
 
@@ -121,7 +123,9 @@ _RESTART_SHORTHANDS = {
 
 
 _RESTART_CONDITIONS = {**{condition.value: condition for condition in RestartCondition}, **_RESTART_SHORTHANDS}
-"""The values accepted for `deploy.restart_policy.condition`, which include those of `restart`."""
+"""The values accepted for `deploy.restart_policy.condition`. The values of the service-level `restart` key are accepted
+too.
+"""
 
 
 def parse_restart_policy(restart_value: ComposeValue, element: ComposeValue) -> RestartPolicy:
@@ -157,7 +161,9 @@ def parse_placement(fields: ComposeSection, placement: ComposeSection) -> Placem
 
 
 def _parse_preferences(element: ComposeValue) -> Iterator[str]:
-    """Yield the labels to spread tasks over. As in Docker, other values have no effect: tasks are spread over nodes anyway."""
+    """Yield the labels named in `spread` placement preferences. As in Docker, other preference values are ignored,
+    because tasks are spread across nodes by default.
+    """
     for item in element.items():
         spread = item.fields(f"{DEPLOY_SECTION}.placement.preferences[]")["spread"]
         if spread.text().lower().startswith(("node.labels.", "engine.labels.")):

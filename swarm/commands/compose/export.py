@@ -138,7 +138,9 @@ def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
 
 
 def _export_volume(mount: Mount, rule: ReplicationPolicy | None) -> YamlMapping:
-    """Return a volume's declaration. The explicit name makes it refer to the existing volume and its data."""
+    """Return a volume's declaration for the Compose file. The declaration names the volume explicitly, so that a deploy
+    reuses the existing volume and its data.
+    """
     if EXTERNAL_VOLUME_OPTION in mount.options or mount.type is MountType.CLUSTER:
         return {"external": True, "name": mount.source}
     return _drop_empty(

@@ -20,9 +20,7 @@ class SupportLevel(StrEnum):
     IGNORED = "ignored"
     """The key has no effect and causes a warning, because it does not apply to a cluster."""
     REFUSED = "refused"
-    """The key is rejected and nothing is deployed, because ignoring it would run a different service than the one
-    requested.
-    """
+    """The key is rejected and nothing is deployed, because ignoring the key would change the behavior of the service."""
 
 
 @frozen
@@ -32,10 +30,10 @@ class ComposeKey:
     fate: SupportLevel
     text: str = ""
     usual: str = ""
-    """The default value of a rejected key. This one value is accepted, because it has no effect."""
+    """The default value of an unsupported key. The key is accepted if it has this value, because it then has no effect."""
     is_swarm_without: bool = False
-    """True if the key is rejected here but ignored by `docker stack deploy`, so services on Docker Swarm already run
-    without it.
+    """True if `swarm` rejects the key but `docker stack deploy` ignores it. Services on Docker Swarm therefore already
+    run without the setting.
     """
 
     @property

@@ -1,5 +1,5 @@
-"""Parses `depends_on`: the services that a service waits for, and which services become jobs because others wait for
-them to complete.
+"""Parses `depends_on`, which lists the services that a service waits for. A service is deployed as a job if another
+service waits for it to complete.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope)
 
 
 def find_awaited_jobs(services: Mapping[str, ComposeValue]) -> frozenset[str]:
-    """Return the keys of the services that other services wait for with `service_completed_successfully`."""
+    """Return the keys of the services that are the target of a `service_completed_successfully` dependency."""
     found = set()
     for place in services.values():
         # Discard problems here; they are reported when the service itself is parsed.
@@ -82,8 +82,8 @@ def drop_stopped_dependencies(specs: Sequence[ServiceSpec]) -> list[ServiceSpec]
 def break_dependency_cycles(element: ComposeValue, stack: str, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
     """Remove the dependencies that form a cycle, with a warning.
 
-    Docker Swarm ignores `depends_on`, so files written for it can contain cycles. A cycle is an error only if one of
-    its dependencies asks for more than a plain start order.
+    Docker Swarm ignores `depends_on`, so files written for it can contain cycles. A cycle is an error only if a
+    dependency in it has a stricter condition than plain start order.
     """
     after = {spec.name: spec.after for spec in specs}
     while names := find_dependency_cycle(after, lambda name: [needed.service for needed in after.get(name, ())]):

@@ -29,7 +29,9 @@ def parse_autoscale(element: ComposeValue) -> Autoscale | None:
 
 
 def keep_current_replicas(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
-    """Keep the current replica count of an autoscaled service if the file gives no count, or gives the minimum."""
+    """Return `desired` with the autoscaled service's current replica count. This applies only if the file sets no
+    count, or sets the count to the autoscaling minimum.
+    """
     rules, mode = desired.autoscale, stored.mode
     if rules is None or not isinstance(mode, Replicated) or desired.mode != Replicated(rules.replicas_min):
         return desired

@@ -1,4 +1,4 @@
-"""Maps the networks, volumes, secrets and configs that a file's services refer to onto their names in the cluster."""
+"""Maps the names of networks, volumes, secrets and configs in a Compose file to their names in the cluster."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class ComposeScope:
     containers: Mapping[str, str] = field(factory=dict)
     """A mapping from each `container_name` to the key of its service."""
     completed: frozenset[str] = frozenset()
-    """The keys of the services that others wait for to complete, which makes them jobs."""
+    """The keys of the services that are deployed as jobs, because another service waits for them to complete."""
 
     def resolve_path(self, text: str) -> str:
         """Return the absolute form of a path in the file."""

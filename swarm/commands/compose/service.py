@@ -37,7 +37,9 @@ _SERVICE_SECTION = "services.NAME"
 
 
 def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> ServiceSpec:
-    """Build a service's spec. Errors, including those the leader would report, are recorded at their location in the file."""
+    """Build a service's spec from its Compose definition. Each error is recorded with its location in the file,
+    including the validation errors that the leader would report.
+    """
     spec = _parse_spec(element, key, scope)
     for problem in _validate_spec(spec):
         at = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
@@ -167,7 +169,9 @@ def _parse_isolation(fields: ComposeSection) -> Isolation:
 
 
 def _parse_image(fields: ComposeSection, key: str, scope: ComposeScope) -> str:
-    """Return the image name. A built image without one gets the name that Docker Compose would give it."""
+    """Return the service's image name. If the service builds its image but does not name it, return the name that
+    Docker Compose would generate.
+    """
     if "image" in fields:
         return fields["image"].text()
     if "build" not in fields:
@@ -192,7 +196,8 @@ def _parse_command(element: ComposeValue) -> tuple[str, ...]:
 
 
 def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str, ...]:
-    """Return the service's `NAME=VALUE` entries: those from its env files, overridden by its own.
+    """Return the service's environment as `NAME=VALUE` entries. Entries under `environment` override entries from env
+    files.
 
     A name without a value takes its value from the user's environment. If it is not set there either, it stays a bare
     name, which unsets the variable in the container even if the image sets it.

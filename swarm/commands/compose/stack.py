@@ -173,12 +173,14 @@ class _TopLevelParser:
     environment: Mapping[str, str]
     read: FileReader
     _taken: dict[tuple[str, str], str] = field(factory=dict)
-    """A mapping from kind and lowercase cluster name to the key that claimed the name."""
+    """A mapping from an object's kind and lowercase name in the cluster to the Compose key that uses that name."""
     copies: list[SetVolumeReplication] = field(factory=list)
     volumes: list[CsiVolumeSpec] = field(factory=list)
 
     def claim_name(self, kind: str, name: str, element: ComposeValue) -> None:
-        """Claim a name for one key. Otherwise two objects with the same name would overwrite each other on every deploy."""
+        """Reserve an object name for a single Compose key. Without this check, two objects with the same name would
+        overwrite each other on every deploy.
+        """
         other = self._taken.setdefault((kind, name.casefold()), element.path)
         if other != element.path:
             element.refuse(f"the cluster-wide name {name} is also used by {other}; names are case-insensitive")

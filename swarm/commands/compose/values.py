@@ -35,7 +35,7 @@ class ComposeDiagnostics:
     """The locations of each warning, by file, key and message."""
 
     def warn(self, element: ComposeValue, text: str) -> None:
-        """Record a warning. The same warning for several services is merged into one that lists their lines."""
+        """Record a warning. If several services cause the same warning, it is reported once, with a list of their lines."""
         key = element.path.rpartition(".")[2].partition("[")[0]
         self._warned.setdefault((element.line.rpartition(":")[0], key, text), []).append(element)
 
@@ -71,7 +71,9 @@ class ComposeValue:
         return any(problem.startswith(beginnings) for problem in self.findings.problems)
 
     def warn(self, text: str) -> None:
-        """Record a warning: the file can be used, but does not do what one might expect."""
+        """Record a warning about this value. A warning means that the file is usable but may not behave as the user
+        expects.
+        """
         self.findings.warn(self, text)
 
     def format_message(self, text: str) -> str:
@@ -85,7 +87,9 @@ class ComposeValue:
         return ComposeValue(value, path, line or find_location(value) or self.line, self.findings)
 
     def derive(self, text: str) -> ComposeValue:
-        """Return a value at the same location that holds `text`, usually a part or an expansion of this value's text."""
+        """Return a new value that holds `text` and has the same location as this value. `text` is usually a part or an
+        expansion of this value's text.
+        """
         return evolve(self, value=SourceText(text, is_plain=False))
 
     def to_lowercase(self) -> ComposeValue:
@@ -111,7 +115,7 @@ class ComposeValue:
         return {}
 
     def get_named_entries(self) -> dict[str, ComposeValue]:
-        """Return the entries of a mapping that may also be written as a list of names, which then have no values."""
+        """Return the entries of a mapping. A list of names is also accepted, and is treated as a mapping with no values."""
         if not isinstance(self.value, list):
             return self.entries()
         return {item.text(): evolve(item, value=None) for item in self.items()}
@@ -181,7 +185,9 @@ class ComposeValue:
         return choices(self.read_keyword(*choices, default=default))
 
     def read_keyword(self, *words: str, default: str) -> str:
-        """Return the value, which must be one of `words`. An empty string, as left by an unset variable, yields `default`."""
+        """Return the value, which must be one of `words`. Return `default` for an empty string, such as the result of
+        an unset variable.
+        """
 
         def parse(text: str) -> str:
             if text and text not in words:
@@ -236,8 +242,8 @@ class ComposeSection:
         return [place for key, place in self._found.items() if key not in keys]
 
     def get_with_alias(self, key: str, other: ComposeValue, parse: Callable[[str], object]) -> ComposeValue:
-        """Return the value of `key`, or `other`, the value of an equivalent key, if it is not set. Conflicting values
-        are an error.
+        """Return the value of `key`, falling back to `other` if `key` is not set. `other` is the value of an equivalent
+        key. Setting both keys to conflicting values is an error.
         """
         here = self[key]
         values = [evolve(place, findings=ComposeDiagnostics()).read(parse, None) for place in (here, other)]

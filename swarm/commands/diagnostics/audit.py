@@ -1,4 +1,4 @@
-"""Implements `swarm audit`: who did what, from where, and with which result."""
+"""Implements `swarm audit`, which shows who did what in the cluster, from where, and with what result."""
 
 from __future__ import annotations
 

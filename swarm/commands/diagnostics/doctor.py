@@ -29,7 +29,7 @@ NAMES_SHOWN_MAX = 8
 
 
 def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = False) -> None:
-    """Print the findings, and exit with code 1 if any of them is more than a suggestion."""
+    """Run the diagnostic checks and print the findings. Exit with code 1 if any finding is more severe than a suggestion."""
     try:
         result = _run_examination(context, ExamineCluster(node, all_pairs, images))
     except SwarmError as error:
@@ -50,7 +50,7 @@ def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = Fals
 
 
 def _run_examination(context: Context, request: ExamineCluster) -> ExaminationProgress:
-    """Run the examination, showing its progress on a terminal, and return the final result."""
+    """Run the cluster's diagnostic checks and return the final result. Progress is shown if there is a terminal."""
     display = ProgressDisplay(quiet=not sys.stderr.isatty())
     try:
         for item in context.stream(request):
@@ -64,7 +64,9 @@ def _run_examination(context: Context, request: ExamineCluster) -> ExaminationPr
 
 
 def _examine_without_leader(context: Context) -> ExaminationProgress | None:
-    """Examine only the local manager, for when there is no leader. Return None if this node is a worker, locked or down."""
+    """Run the diagnostic checks on the local manager only. Used when there is no leader. Return None if this node is a
+    worker, is locked, or is down.
+    """
     try:
         status = context.ask_or_raise(GetNodeStatus(), LOCAL_DAEMON_TIMEOUT_S)
         if not status.members or status.leader:
@@ -90,7 +92,9 @@ def _examine_without_leader(context: Context) -> ExaminationProgress | None:
 
 
 def _format_findings(findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield each problem once with the affected nodes, followed by the fix and where to run it. Suggestions come last."""
+    """Yield the report lines for the findings. Each problem is listed once, with the affected nodes, the fix, and where
+    to run the fix. Suggestions come last.
+    """
     nodes: dict[tuple[str, str, str], list[Finding]] = {}
     for finding in sorted(findings, key=lambda finding: finding.is_suggestion):
         nodes.setdefault((finding.check, finding.text, finding.remedy), []).append(finding)
@@ -110,7 +114,9 @@ def _format_node_names(names: Sequence[str]) -> str:
 
 
 def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> str:
-    """Summarize what was examined and what was skipped. `covers_all_pairs` is True if no pair of nodes was skipped on purpose."""
+    """Summarize which checks were run and which were skipped. `covers_all_pairs` is True if the checks were meant to
+    cover every pair of nodes.
+    """
     examined = output.format_count(result.nodes, "node")
     if result.pairs_tried:
         some = f"{result.pairs_tried:,} of " if result.pairs_tried < result.pairs else ""

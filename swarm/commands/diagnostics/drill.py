@@ -1,4 +1,4 @@
-"""Implements `swarm drill`: freezes a node as if it were lost, and reports the impact."""
+"""Implements `swarm drill`, which freezes a node to simulate its failure and reports the impact."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ from swarm.wire.messages.drills import GetDrill, StartDrill
 from swarm.wire.messages.what_if import RunWhatIf
 
 DEFAULT_FREEZE_S_MIN = 30.0
-"""The minimum default duration of a drill. A shorter freeze may end before the tasks are running elsewhere."""
+"""The lower bound, in seconds, for the default duration of a drill. A shorter freeze could end before the node's tasks
+are running on other nodes.
+"""
 TASK_START_MARGIN_S = 15.0
 """Seconds allowed for the last replacement task to start."""
 PROBED_PORTS_MAX = 5
@@ -85,7 +87,9 @@ def run_drill(
 
 
 def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, name_or_id: str) -> Node:
-    """Return the node to freeze: the one that was named, or else the node of that kind with the most tasks."""
+    """Return the node to freeze. Use `name_or_id` if it is given. Otherwise choose the node of the given `kind` that
+    runs the most tasks.
+    """
     fitting = {
         "leader": [view for view in views if view.leader],
         "manager": [view for view in views if view.node.manager is not None and not view.leader],
@@ -127,7 +131,9 @@ def _check_port_responds(port: MonitoredPort) -> bool:
 
 # --- the report --------------------------------------------------------------------------------------------------------
 def _wait_for_report(context: Context, id: str, seconds: float, name: str) -> DrillReport:
-    """Wait until the node is back, and return the report. The local daemon may itself be frozen in the meantime."""
+    """Wait until the frozen node has resumed, and return the drill report. The local daemon may itself be frozen during
+    the wait.
+    """
     give_up_at = monotonic_seconds() + seconds + REPORT_TIMEOUT_S
     output.note(f"{name} is frozen; it resumes automatically in {seconds:.0f} s, even if this command exits")
     while True:

@@ -27,7 +27,9 @@ from swarm.wire.messages.events import EventBatch, FollowEvents
 _TIME_OF_DAY_PATTERN = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
 _DAY_S = 86_400
 RESUME_ATTEMPTS_MAX = 30
-"""The maximum number of attempts to resume after losing the leader or the local daemon, `RETRY_DELAY_S` apart."""
+"""The maximum number of attempts to resume the event stream after the connection to the leader or the local daemon is
+lost. Attempts are `RETRY_DELAY_S` apart.
+"""
 RETRY_DELAY_S = 0.5
 FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "type": lambda event: (event.subject,),
@@ -40,7 +42,7 @@ FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
 }
 """The keys that `--filter` accepts, each with a function that returns an event's values."""
 FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {"type": [*EventSubject], "action": [*EventAction, *VolumeAction]}
-"""The allowed values of the filter keys that have a fixed set."""
+"""The allowed values for each filter key that accepts only a fixed set of values."""
 
 
 @frozen
@@ -99,8 +101,8 @@ def _build_request(query: EventsQuery, now: float) -> FollowEvents:
 def parse_time_range(
     flag: str, since: str | None, until: str | None, now: float
 ) -> tuple[Instant | None, Instant | None]:
-    """Parse the start (given by `flag`) and the end of a time range. A time of day as the end means its first
-    occurrence after the start.
+    """Parse the start and end of a time range. `flag` is the option that supplied the start. If the end is a time of
+    day, it refers to the first occurrence of that time after the start.
     """
     start = parse_instant(flag, since, now)
     if start is not None and until is not None and _TIME_OF_DAY_PATTERN.fullmatch(until):
@@ -109,7 +111,9 @@ def parse_time_range(
 
 
 def parse_instant(flag: str, text: str | None, now: float) -> Instant | None:
-    """Parse a time: a duration ago (`10m`), the most recent time of day (`03:00`), an ISO time, or a Unix timestamp."""
+    """Parse a point in time. It may be a duration before now (`10m`), a time of day (`03:00`, meaning its most recent
+    occurrence), an ISO 8601 time, or a Unix timestamp.
+    """
     if text is None:
         return None
     if text.isdecimal() and len(text) > 8:
@@ -160,7 +164,9 @@ def _follow_events(context: Context, request: FollowEvents) -> Iterator[ClusterE
 
 
 def _build_resume_request(request: FollowEvents, batch: EventBatch) -> FollowEvents:
-    """Return the request that resumes the stream after `batch`. Events that predate the journal have no position."""
+    """Return the request that resumes the event stream after `batch`. Return `request` unchanged if the batch has no
+    journal position, as is the case for events that predate the journal.
+    """
     last = max([(batch.index, batch.number), *((event.index, event.number) for event in batch.events)])
     return request if last == (0, 0) else evolve(request, since=None, after_index=last[0], after_number=last[1])
 
@@ -208,7 +214,9 @@ def _parse_exec_command(text: str | None) -> Sequence[str]:
 
 
 def _run_event_hook(program: Sequence[str], event: ClusterEvent) -> None:
-    """Run the program for one event and wait for it. No shell is involved, because event texts come from users and tasks."""
+    """Run the hook program for one event, and wait for it to exit. The program is run without a shell, because events
+    contain untrusted text from users and tasks.
+    """
     about = build_event_document(event)
     named = {
         f"SWARM_EVENT_{key.upper()}": str(value).replace("\0", "")

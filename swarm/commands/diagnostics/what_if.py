@@ -10,7 +10,9 @@ from swarm.plan.what_if.results import PredictedTask, WhatIfResult
 from swarm.wire.messages.what_if import RunWhatIf
 
 PREDICTION_TIMEOUT_S = 120.0
-"""Seconds to wait for a prediction. This allows for the largest clusters; 10,000 tasks take less than a second."""
+"""Seconds to wait for a what-if prediction. The timeout is long enough for the largest clusters: a prediction for
+10,000 tasks takes less than a second.
+"""
 
 
 def show_prediction(context: Context, request: RunWhatIf) -> None:

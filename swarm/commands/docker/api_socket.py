@@ -63,7 +63,9 @@ def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
 
 @contextmanager
 def _choose_socket_path(path: str | None, context: str, *, has_command: bool) -> Iterator[str]:
-    """Yield the path at which to create the socket. Each command gets its own, so that several can run at once."""
+    """Yield the path at which to create the Docker API socket. If a command is being run, it gets a unique path, so
+    that several commands can run at once.
+    """
     usual = os.path.join(get_contexts_path(), context, SOCKET_NAME)
     if path is None and (has_command or len(os.fsencode(usual)) > SOCKET_PATH_BYTES_MAX):
         with TemporaryDirectory(prefix="swarm-") as own:  # Also accessible only to its owner.
@@ -123,7 +125,9 @@ async def forward_connection(cluster: str, client: trio.SocketStream) -> None:
 
 
 async def relay_replies(manager: DaemonLink, input_handler: ClientInputHandler) -> SwarmError | None:
-    """Relay the manager's output to the client. Return the error if it fails before the client has received anything."""
+    """Relay the manager's output to the client. If the relay fails before the client has received any data, return the
+    error.
+    """
     has_begun = False
     try:
         async with manager.stream(ConnectDocker(input_handler.session)) as answers:
@@ -153,7 +157,7 @@ async def _send_rejection(client: trio.abc.HalfCloseableStream, error: SwarmErro
 
 @define(eq=False)
 class ClientInputHandler:
-    """Serves the only request that the manager sends: a stream of the client's input."""
+    """Handles the manager's request to stream the Docker client's input. The manager sends no other request."""
 
     client: trio.abc.HalfCloseableStream
     nursery: trio.Nursery

@@ -37,7 +37,9 @@ from swarm.wire.messages.networks import CreateNetwork, ListNetworks
 from swarm.wire.messages.secrets import CreateFile, ListFiles
 
 STALL_GRACE_S = 5.0
-"""Seconds that a moved service may be stalled before it is moved back. It runs nowhere during that time."""
+"""Seconds that a migrated service may stay stalled before it is moved back to the Docker Swarm. The service is not
+running in either cluster during that time.
+"""
 
 
 @frozen
@@ -59,7 +61,9 @@ class ImportResult:
 def import_docker(
     context: Context, names: Sequence[str], host: str | None, *, plan_only: bool, is_move: bool = False
 ) -> None:
-    """Import the named services, or all of them. With `is_move`, also stop each one in the Docker Swarm."""
+    """Import the named services from a Docker Swarm, or all services if no name is given. If `is_move` is set, also
+    stop each imported service in the Docker Swarm.
+    """
     old = SourceSwarm(host or _find_source_engine(context.socket))
     with exit_on_error():
         found = convert_services(old.read())
@@ -98,8 +102,8 @@ class _Importer:
         self._listed: set[tuple[str, str]] = set()
 
     def run(self, services: Sequence[ImportableService | UnimportableService]) -> Iterator[ImportResult]:
-        """Import each service after its networks, configs and secrets. Stateful services come first, since others
-        depend on them.
+        """Import each service after its networks, configs and secrets. Stateful services are imported first, because
+        other services depend on them.
         """
         for each in sorted(
             services, key=lambda it: isinstance(it, UnimportableService) or not describe_held_resources(it)
@@ -148,16 +152,19 @@ class _Importer:
             yield from self._create_object("service", name, CreateService(spec), note)
 
     def _move_service(self, service: ImportableService, spec: ServiceSpec, note: str) -> ImportResult:
-        """Start a service here and stop it in the Docker Swarm.
+        """Start a service in this cluster and stop it in the Docker Swarm.
 
-        A service that must not run twice is stopped there first, and restarted there if it fails to run here.
+        If two instances of the service must not run at once, stop it in the Docker Swarm first, and restart it there if
+        it fails to run in this cluster.
         """
         name, holds = spec.name, describe_held_resources(service)
         if self._plan_only:
             first = f"the service is stopped in Docker Swarm first, since it {holds}" if holds else ""
             return ImportResult("service", name, "to move", "; ".join(filter(None, (first, note))))
         left = ""
-        """The state in which an error at this point leaves the service, and the command that fixes it."""
+        """The text to show if the next step fails. It describes the state that the service is left in, and the command
+        that fixes it.
+        """
         try:
             plan = self._context.ask_or_raise(CreateService(spec, plan_only=True), timeout_s=ENGINE_TIMEOUT_S).plan
             nowhere = [line.text for line in plan if line.verb == "start" and not line.node_name]

@@ -1,4 +1,4 @@
-"""Reads the Docker Swarm that services are imported from, and stops and restarts its services."""
+"""Reads the state of the Docker Swarm that is the source of an import, and stops and restarts its services."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STOP_MARGIN_S = 60.0
 """Seconds that tasks may take to stop beyond their grace period."""
 POLL_INTERVAL_S = 0.2
 UNSATISFIABLE_CONSTRAINT = "node.id==none"
-"""A constraint that no node satisfies. It stops a global service, which has no replica count."""
+"""A placement constraint that no node satisfies. It is used to stop a global service, which cannot be scaled to zero."""
 
 
 class SourceSwarm:

@@ -107,9 +107,11 @@ def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
 
 
 def _is_stream(target: str) -> bool:
-    """Return True if `target` is a device, a FIFO or a file descriptor, which must be written to rather than replaced.
+    """Return True if `target` is a device, a FIFO or a file descriptor path. Such a target must be written to rather
+    than replaced.
 
-    No archive can create these. Any other symbolic link may come from an earlier copy, and is not followed.
+    Unpacking an archive cannot create these targets. A symbolic link other than a file descriptor path is not followed,
+    because an earlier copy may have created it.
     """
     if not os.path.lexists(target) or os.path.isdir(target):
         return False
@@ -176,7 +178,7 @@ def _open_exec_session(context: Context, name_or_id: str, operation: ExecOperati
 
 
 class _TaskReader(io.RawIOBase):
-    """A readable file for the task's output. Errors are written to stderr and exit the command."""
+    """A file-like object that reads a task's output. On an error, it prints a message to stderr and exits the command."""
 
     def __init__(self, client: ExecClient) -> None:
         super().__init__()

@@ -156,7 +156,9 @@ class _TerminalSession:
             )
 
     def _forward_signals(self, signal_numbers: bytes) -> None:
-        """Forward signals to the process. If it is not accepting input, exit, which also stops the process."""
+        """Forward signals to the exec process. If the process is not accepting input, exit this command instead, which
+        also stops the process.
+        """
         for number in dict.fromkeys(signal_numbers):
             if number == signal.SIGWINCH:
                 self._pending_inputs += [
@@ -176,7 +178,9 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 @contextmanager
 def _capture_signals() -> Iterator[int]:
-    """Yield a file descriptor from which signal numbers can be read. The signals have no other effect meanwhile."""
+    """Capture signals, and yield a file descriptor from which their numbers can be read. While the context is active,
+    the signals have no other effect.
+    """
     ours, theirs = os.pipe()
     os.set_blocking(theirs, False)
     before = {number: signal.signal(number, lambda *_: None) for number in (*FORWARDED_SIGNALS, signal.SIGWINCH)}

@@ -102,7 +102,7 @@ def _load_from_stdin(api: Any) -> list[dict[str, Any]]:
 def _wait_for_distribution(
     context: Context, images: dict[str, str], target_nodes: dict[str, tuple[str, ...]], wait: WaitOptions
 ) -> None:
-    """Wait until all target nodes have the images. If a node cannot get one, exit with the reason."""
+    """Wait until all target nodes have the images. If a node fails to fetch an image, print the reason and exit."""
     display = ProgressDisplay(wait.quiet)
     while True:
         found = {view.digest: view for view in context.ask(ListImages()) if view.digest in images}

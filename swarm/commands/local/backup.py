@@ -57,7 +57,7 @@ def save_backup(context: Context, file: str, passphrase: str | None, force: bool
 
 
 def _write_atomically(path: Path, data: bytes) -> None:
-    """Replace the file atomically. Other users cannot read it at any point."""
+    """Replace the file at `path` atomically with `data`. The file is never readable by other users, even temporarily."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -118,7 +118,9 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
 
 
 def describe_revoked_logins(users: Sequence[User]) -> str:
-    """Return the note that lists the restored users and their permissions, and tells the admin what to do about them."""
+    """Return a notice that lists the users restored from a backup, with their permissions. The notice tells the admin
+    what to do about their revoked logins.
+    """
     lines = [
         "all logins and invitations are revoked; these users are restored with their permissions as of the backup:"
     ]

@@ -64,7 +64,9 @@ def join_cluster(options: StartOptions, address: str, token: str | None, detach:
 
 
 def _hide_literal_token(token: str | None) -> None:
-    """Re-execute the command with the token in a pipe if it is still visible in the process list. See `hiding`."""
+    """Hide a join token that is still visible in the process list, by re-executing the command and passing the token
+    through a pipe. See `hide_secrets.py`.
+    """
     if not token or token == "-" or token.startswith("@") or not is_in_process_list(token):
         return
     reader, writer = os.pipe()
@@ -95,7 +97,9 @@ def _run_in_foreground(options: StartOptions, address: str | None, token: str | 
 
 
 def _make_notifier() -> Callable[[dict[str, str]], None]:
-    """Return a function that reports startup progress to the command that detached this daemon, or else to the terminal."""
+    """Return a function that reports the daemon's startup progress. A detached daemon reports to its parent command. A
+    foreground daemon prints to the terminal.
+    """
     number = os.environ.pop(NOTIFY_FD_VARIABLE, None)
     if number is None:
         return _print_status

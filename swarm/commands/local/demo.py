@@ -28,7 +28,7 @@ MANAGERS = ("manager-1", "manager-2", "manager-3")
 WORKERS = ("worker-1", "worker-2")
 NODE_PORTS = range(10_000, 20_000)
 SERVICE_PORTS = range(21_000, 32_000)
-"""The ports for the demo service. They do not overlap with `NODE_PORTS`, from which ports are picked later."""
+"""The port range for the demo service. It does not overlap with `NODE_PORTS`, because node ports are allocated later."""
 REPLICAS = 6
 TOTAL_TIMEOUT_S = 300.0
 STEP_TIMEOUT_S = 120.0
@@ -81,7 +81,7 @@ class Demo:
 
     # --- nodes -----------------------------------------------------------------------------------------------------
     def start(self, name: str, token: str = "") -> None:
-        """Start a node: the first one creates the cluster, the others join it."""
+        """Start a demo node. The first node creates the cluster, and later nodes join it."""
         self.addresses[name] = f"127.0.0.1:{free_port(NODE_PORTS)}"
         options = ["--state-dir", str(self.directory / name), "--listen", self.addresses[name], "--hostname", name]
         options += ["--executor", "process", "--detach"]
@@ -143,7 +143,7 @@ def _insert_socket_option(arguments: list[str], socket_option: list[str]) -> lis
 
 
 def _find_free_port_prefix() -> int:
-    """Return a number that yields a free port when any digit is appended to it."""
+    """Find ten consecutive free ports that differ only in their last digit, and return their common prefix."""
     for prefix in range(SERVICE_PORTS.start // 10, SERVICE_PORTS.stop // 10):
         if all(is_port_free(prefix * 10 + digit) for digit in range(10)):
             return prefix
@@ -245,7 +245,7 @@ def _try_fetch_page(port: int, pages: list[str]) -> bool:
 
 
 def simulate_worker_loss(demo: Demo, prefix: int) -> None:
-    """Kill a worker as if it lost power; its tasks must run elsewhere."""
+    """Kill a worker to simulate a power failure, and check that its tasks are restarted on other nodes."""
     lost = WORKERS[0]
     print_heading(f"{lost} loses power: its daemon and its tasks are killed")
     began = monotonic_seconds()
@@ -265,7 +265,7 @@ def _list_tasks_elsewhere(demo: Demo, lost: str) -> list[Any]:
 
 
 def simulate_leader_loss(demo: Demo) -> None:
-    """Kill the leader, check that another manager accepts writes, and restart the killed one."""
+    """Kill the leader, check that another manager accepts writes, and restart the killed manager."""
     nodes = demo.run_json("node", "ls")
     leader = next(view["node"]["description"]["hostname"] for view in nodes if view["leader"])
     print_heading(f"the leader, {leader}, is killed")

@@ -63,7 +63,9 @@ def is_in_process_list(secret: str) -> bool:
 
 
 def _overwrite_process_memory(entries: Set[bytes]) -> None:
-    """Mask the given entries in memory. Only whole entries match, since part of another entry may look like a short secret."""
+    """Mask the given arguments and environment entries in this process's memory. Only whole entries are matched,
+    because a short secret could also occur as a substring of another entry.
+    """
     with open("/proc/self/stat", "rb") as stat:
         fields = stat.read().rpartition(b")")[2].split()
     memory = os.open("/proc/self/mem", os.O_RDWR)

@@ -37,7 +37,9 @@ class LoggedEntry:
     index: int
     term: int
     at: Instant
-    """The approximate commit time. Log entries have no timestamp, but most of the objects they change do."""
+    """The approximate commit time. It is inferred from the objects that the entry changes, because log entries have no
+    timestamp of their own.
+    """
     changes: tuple[str, ...]
 
 

@@ -23,7 +23,9 @@ _HOSTNAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,252}")
 
 @frozen
 class StartOptions:
-    """The options of `up` or `join`. None keeps the stored value, or the default."""
+    """The options of `swarm up` or `swarm join`. An option that is None keeps its stored value, or uses the default if
+    no value is stored.
+    """
 
     state_dir: str | None
     listen: str | None

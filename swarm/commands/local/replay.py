@@ -1,4 +1,6 @@
-"""Implements `swarm replay`, which compares past decisions of the managers with what this version's planners would decide."""
+"""Implements `swarm replay`, which compares the managers' past decisions with the decisions that this version's
+planners would make.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Implements `swarm stop` and `swarm leave`, which stop the local daemon and, on request, its tasks' processes.
 
-Task processes outlive the daemon, and are stopped after it: a running daemon would start their replacements on this
-host.
+Task processes keep running when the daemon exits. They are stopped only after the daemon, because a running daemon
+would start replacements on this host.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ from swarm.wire.messages.node import CheckLeave, GetNodeStatus, LeaveCluster, St
 
 STOP_TIMEOUT_S = 60.0
 LEAVE_CHECK_TIMEOUT_S = 3.0
-"""Seconds to wait for the warnings before leaving. It is short because a node may leave while its managers are down."""
+"""Seconds to wait for the safety check that produces warnings before a node leaves. The timeout is short because a node
+must be able to leave while its managers are down.
+"""
 SYSTEMD_MARGIN_S = 60.0
 """Extra seconds requested from systemd beyond the longest grace period, since a killed process may take a while to exit."""
 
@@ -70,7 +72,9 @@ def leave(context: Context, force: bool) -> None:
 
 
 def _confirm_leave(context: Context, force: bool) -> None:
-    """Warn about data that exists only on this node. Ask for confirmation on a terminal; never block a script."""
+    """Warn about data that exists only on this node. If the command runs on a terminal, ask the user to confirm
+    leaving. Scripts are never prompted.
+    """
     try:
         warnings = context.ask_or_raise(CheckLeave(), LEAVE_CHECK_TIMEOUT_S)
     except SwarmError:

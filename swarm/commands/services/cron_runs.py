@@ -44,8 +44,8 @@ def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
 
 
 def _wait_for_run(context: Context, service: Service, run_number: int, wait: WaitOptions) -> JobRun:
-    """Wait until a run has finished, and return it. The run is checked on every event of the job, and whenever the
-    stream is opened.
+    """Wait until a job run has finished, and return the run. Its state is checked whenever the event stream is opened,
+    and after every event for the job.
     """
     name = service.spec.name
     while True:
@@ -108,7 +108,9 @@ def _print_runs(context: Context, runs: tuple[JobRun, ...]) -> None:
 
 
 def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[TaskId, ...]:
-    """Return the IDs of a run's tasks, for its logs. Exit with an error if none remain."""
+    """Return the IDs of a job run's tasks, so that their logs can be read. Exit with an error if none of the tasks
+    still exists.
+    """
     views = context.ask(ListTasks(service=name_or_id, all=True))
     found = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
     return found or exit_with_error(

@@ -1,4 +1,4 @@
-"""Formats a service spec for `svc inspect`, using the terms of the flags that set each field.
+"""Formats a service spec for `svc inspect`. Each field is described in the same terms as the flag that sets it.
 
 Fields that are not set are omitted.
 """

@@ -63,11 +63,12 @@ def apply_list_flags(
     parse_name: Callable[[str], str] = str,
     matches_removal: Callable[[str, T], bool] | None = None,
 ) -> tuple[T, ...]:
-    """Return the stored list with `--KEY-rm` removals and `--KEY[-add]` additions or replacements applied.
+    """Apply the `--KEY`, `--KEY-add` and `--KEY-rm` flags to a stored list, and return the new list.
 
-    `get_name` returns an entry's identity: a new entry replaces a stored one with the same name. Two different entries
-    with the same name in one command are an error, since one would be lost silently. `parse_name` extracts the name
-    from a `--KEY-rm` value. Where names are not enough, `matches_removal` decides whether a value matches an entry.
+    `get_name` returns an entry's name, and a new entry replaces a stored entry with the same name. Giving two different
+    entries with the same name in one command is an error, because one of them would be lost silently. `parse_name`
+    extracts the name from a `--KEY-rm` value. If the name alone cannot identify the entry to remove, `matches_removal`
+    decides whether a value matches an entry.
     """
     flag = format_flag_name(key)
     matches = matches_removal or (lambda text, item: parse_name(text) == get_name(item))

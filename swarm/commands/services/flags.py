@@ -53,13 +53,15 @@ class ServiceFlag:
 
 
 LEGACY_NEGATIONS = ("--no-with", "--resolve-i")
-"""The truncated negations of `--with-registry-auth` and `--no-resolve-image` from an early release. Scripts may still
-use them.
+"""The truncated flag names that an early release used as the negations of `--with-registry-auth` and
+`--no-resolve-image`. Scripts may still use these names.
 """
 
 
 def _make_list_flags(name: str, help: str, short: str = "") -> tuple[ServiceFlag, ...]:
-    """Return the three flags of a list: `--NAME` for create, and `--NAME-add` and `--NAME-rm` for update."""
+    """Return the three flags for a list-valued setting: `--NAME` for `svc create`, and `--NAME-add` and `--NAME-rm` for
+    `svc update`.
+    """
     return (
         ServiceFlag(name, FlagValueKind.MANY, f"{help} (repeatable)", FlagScope.CREATE, short),
         ServiceFlag(f"{name}-add", FlagValueKind.MANY, f"Add or replace: {help} (repeatable)", FlagScope.UPDATE),

@@ -30,9 +30,10 @@ LOOKUP_TIMEOUT_S = 10.0
 
 
 def add_registry_credentials(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the credentials, if any, that `docker login` stored on this host for its image's registry.
+    """Return the spec with registry credentials added, if `docker login` has stored any on this host for the image's
+    registry.
 
-    Exit with an error if they cannot be read.
+    Exit with an error if the credentials cannot be read.
     """
     runtime = get_container(spec)
     from swarm.executors.base import ExecutorError
@@ -49,7 +50,7 @@ class ImageFrom(StrEnum):
     """The source from which an image name is resolved."""
 
     AUTO = "auto"
-    """Use the image built on this host if there is one, otherwise the registry's."""
+    """Use the locally built image if there is one, and otherwise the image from the registry."""
     HERE = "here"
     REGISTRY = "registry"
 
@@ -57,9 +58,10 @@ class ImageFrom(StrEnum):
 def resolve_image(
     context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan: bool = False
 ) -> ServiceSpec:
-    """Return the spec pinned to the digest of its image, either the one built on this host or the registry's.
+    """Return the spec with its image pinned to a digest. The digest comes from the locally built image or from the
+    registry.
 
-    `source` is the value of `--image-from`. `unresponsive_registries` is as for `pin_registry_digest`.
+    `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries`.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
@@ -77,11 +79,12 @@ def pin_local_image(
     plan: bool = False,
     is_local_image: bool = False,
 ) -> ServiceSpec | None:
-    """Offer a locally built image to the other nodes, and return the spec pinned to its digest. Return None for any
-    other image.
+    """Offer a locally built image to the other nodes, and return the spec pinned to the image's digest. Return None if
+    the image was not built locally.
 
     A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
-    With `is_local_image`, the user asserts that the image is local. With `plan`, nothing is offered, so a new build has no
+    With `is_local_image`, the user asserts that the image is local. With `plan`, nothing is offered, so a new build has
+    no
     digest.
     """
     runtime = spec.task.runtime
@@ -107,8 +110,8 @@ def pin_local_image(
 
 
 def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
-    """Return True if a local image of unknown origin is the registry's. Exit with an error if the registry has a
-    different one.
+    """Return True if a local image of unknown origin is the same as the image in the registry. Exit with an error if
+    the registry has a different image with that name.
     """
     runtime = get_container(pin_registry_digest(spec, unresponsive_registries, with_note=False))
     digest = runtime.image.partition("@")[2]
@@ -151,12 +154,14 @@ def offer_image(context: Context, image: str, *, with_note: bool = True) -> Offe
 def pin_registry_digest(
     spec: ServiceSpec, unresponsive_registries: set[str], context: Context | None = None, *, with_note: bool = True
 ) -> ServiceSpec:
-    """Return the spec pinned to its image's digest, resolved through the local Docker Engine, or unchanged if that fails.
+    """Return the spec pinned to its image's digest, which is resolved through the local Docker Engine. Return the spec
+    unchanged if the digest cannot be resolved.
 
-    If the engine has no credentials, the node of `context` retries with the cluster's.
+    If the engine has no credentials for the registry, the node that `context` is connected to retries with the
+    cluster's credentials.
 
     `unresponsive_registries` collects the registries (see `get_registry_host`) that did not respond during this
-    command, so that the command never waits for the same one twice.
+    command, so that the command never waits for the same registry twice.
     """
     runtime = spec.task.runtime
     if (

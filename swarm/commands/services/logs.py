@@ -31,8 +31,8 @@ _COLOR_PATTERN = "\x1b\\[[0-9;:]*m"
 _CONTROL_CHARACTER_PATTERN = re.compile(
     f"{_COLOR_PATTERN}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]"
 )
-"""Matches characters that control a terminal or reorder text, and color sequences, which are kept until the end of
-their line.
+"""Matches ANSI color sequences, and characters that control a terminal or reorder text. The characters are escaped in
+log output. Color sequences are passed through, and the color is reset at the end of the line.
 """
 RESUME_ATTEMPTS_MAX = 30
 RETRY_DELAY_S = 0.5
@@ -107,8 +107,8 @@ def _filter_lines(text: str, item: LogItem) -> LogItem | None:
 
 
 class TimestampFormatter:
-    """Formats the timestamps of log lines. Those of one task increase by at least a microsecond per line, so that
-    `sort` keeps its lines in order.
+    """Formats the timestamps of log lines. Within a task, each timestamp is at least one microsecond later than the
+    previous timestamp, so that `sort` keeps the task's lines in order.
     """
 
     def __init__(self) -> None:
@@ -177,9 +177,9 @@ def _join_partial_lines(items: Iterable[LogItem]) -> Iterator[LogItem]:
 
 
 def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] | None = None) -> Iterator[LogItem]:
-    """Yield the items of `request` as complete lines, resuming after leader changes and restarts of the local daemon.
+    """Stream the log items for `request` as complete lines, resuming after leader changes and restarts of the local daemon.
 
-    Raises `SwarmError` on a permanent failure, or on any failure before the stream has been seen to work. `idle` is
+    Raises `SwarmError` on a permanent failure, or on any failure before the stream has first succeeded. `idle` is
     called about once a second while no item arrives.
     """
     shown = ShownLogLines(has_tail=request.tail is not None)

@@ -34,12 +34,14 @@ def _parse_network_mode(text: str) -> NetworkMode | None:
 
 
 def _parse_shared_network(text: str) -> str:
-    """Return `text` if it is `none` or names the network of another container or service, otherwise ""."""
+    """Return `text` if it is `none` or refers to the network of another container or service. Otherwise return an empty
+    string.
+    """
     return text.strip() if text.strip() == "none" or text.startswith(("container:", "service:")) else ""
 
 
 def apply_network_flags(task: TaskSpec, flags: Flags) -> TaskSpec:
-    """Return the task with the network flags applied. Raises a `ValueError` that names the flag."""
+    """Return the task spec with the network flags applied. If a flag is invalid, raise a `ValueError` that names the flag."""
     if not isinstance(task.runtime, ContainerSpec):
         return task
     for text in (it for it in flags.get("network_add", ()) if _parse_network_mode(it) or _parse_shared_network(it)):

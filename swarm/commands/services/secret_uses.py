@@ -1,7 +1,7 @@
 """Applies `--secret` and `--config` to a service, and formats the result for `svc inspect` and `svc history`.
 
-Within a task, a file is identified by its path, so a new one replaces any other at the same path. Files are removed by
-name, regardless of their path.
+Within a task, a secret or config is identified by its path, so a new file replaces any existing file at the same path.
+Files are removed by name, regardless of their path.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from swarm.model.states import FileKind
 _FILE_REFERENCE_FIELDS = frozenset({"source", "target", "uid", "gid", "mode"})
 _FIELD_ALIASES = {"src": "source", "dst": "target", "destination": "target"}
 _DIRECTORY_VARIABLES = {FileKind.SECRET: "$CREDENTIALS_DIRECTORY", FileKind.CONFIG: "$CONFIGURATION_DIRECTORY"}
-"""The variables that name the directories where plain processes find their secrets and configs, as under systemd."""
+"""The environment variables that tell plain processes which directories hold their secrets and configs. The names are
+the same as in systemd.
+"""
 
 
 def parse_file_reference(kind: FileKind, text: str) -> FileReference:
@@ -54,7 +56,9 @@ def _parse_number_field(label: str, field: str, values: Mapping[str, str], base:
 
 
 def apply_file_flags(task: TaskSpec, flags: Mapping[str, Any]) -> TaskSpec:
-    """Return the task with the given secrets and configs added and removed. Raises a `ValueError` that names the flag."""
+    """Return the task spec with the flags that add or remove secrets and configs applied. If a flag is invalid, raise a
+    `ValueError` that names the flag.
+    """
     files = task.files
     for kind in FileKind:
         files = _apply_secret_or_config_flags(files, kind, task.runtime, flags)
@@ -83,7 +87,7 @@ def _apply_secret_or_config_flags(
 
 
 def format_file_references(task: TaskSpec, kind: FileKind) -> str:
-    """Describe the files: `db-password (version 3) at /run/secrets/db-password, mode 0400; ...`."""
+    """Format a task's secrets or configs, as in `db-password (version 3) at /run/secrets/db-password, mode 0400; ...`."""
     return "; ".join(_format_file_reference(use, task.runtime) for use in task.files if use.kind is kind)
 
 

@@ -48,10 +48,10 @@ from swarm.wire.messages.control import (
 )
 
 PLAN_KEEP_VERB = "keep"
-"""The verb of a plan line for a task that is left unchanged."""
+"""The verb shown in a plan for a task that is left unchanged."""
 UNCONFIRMED_TASKS_PER_NODE_MAX = 1_000
-"""The number of new tasks per node above which the user is asked to confirm. More are rarely intended and can exhaust a
-host's memory.
+"""The maximum number of new tasks per node that a command starts without asking for confirmation. A higher number is
+rarely intended and can exhaust a host's memory.
 """
 
 
@@ -110,7 +110,7 @@ def update(
 
 
 def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
-    """Set the number of replicas of services, each given as NAME=N. Nothing is changed if one of them is invalid."""
+    """Set the replica counts of services. Each target has the form NAME=N. Nothing is changed if any target is invalid."""
     wanted: dict[str, int] = {}
     for target in targets:
         name, _, number = target.partition("=")
@@ -155,7 +155,9 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
 def update_service_spec(
     context: Context, name_or_id: str, change_spec: Callable[[ServiceSpec], ServiceSpec], plan: bool
 ) -> ServiceWriteResult:
-    """Apply `change_spec` to a service's spec and write it back, retrying if another client wrote in between."""
+    """Apply `change_spec` to a service's spec and write the result back, retrying if another client modified the
+    service concurrently.
+    """
 
     def build_request() -> UpdateService:
         service = context.ask(GetService(name_or_id)).service
@@ -166,7 +168,9 @@ def update_service_spec(
 
 
 def confirm_large_scale_up(context: Context, old_spec: ServiceSpec | None, new_spec: ServiceSpec) -> None:
-    """Ask for confirmation before starting very many tasks, and exit if the user declines. Scripts are never prompted."""
+    """Ask for confirmation before starting a very large number of tasks, and exit if the user declines. Scripts are
+    never prompted.
+    """
     new = _count_concurrent_tasks(new_spec) - (_count_concurrent_tasks(old_spec) if old_spec is not None else 0)
     if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not all(
         stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)

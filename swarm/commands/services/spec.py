@@ -160,12 +160,16 @@ def _update_mode(mode: ServiceMode, flags: Flags) -> ServiceMode:
 
 # --- lists ---------------------------------------------------------------------------------------------------------
 def _get_port_key(port: Port) -> str:
-    """Return the published side of a port, which identifies it. One container port may be published several times."""
+    """Return the key that identifies a port, which is its published (host) side. The container port cannot serve as the
+    key, because it may be published several times.
+    """
     return f"{port.address}:{port.published or f'free port for {port.target}'}/{port.protocol.value}".removeprefix(":")
 
 
 def _matches_port(text: str, port: Port) -> bool:
-    """Return True if `text` selects `port`. `80` and `80/tcp` select every port with target 80, and `8080:80` a single one."""
+    """Return True if the port selector `text` matches `port`. `80` and `80/tcp` match every port whose target is 80,
+    while `8080:80` matches only that mapping.
+    """
     named = parse.parse_port(text)
     is_target = (named.target, named.protocol) == (port.target, port.protocol)
     return is_target and named.published in (0, port.published) and named.address in ("", port.address)

@@ -63,7 +63,7 @@ def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
 
 # --- the table --------------------------------------------------------------------------------------------------------
 def print_tasks(context: Context, views: Iterable[TaskView], now: float) -> None:
-    """Print tasks as `ps` does. A slot's older tasks are indented below its newest one."""
+    """Print a task table for the `ps` commands. A slot's older tasks are indented below its newest task."""
     views = tuple(views)
     usage = ("CPU", "MEMORY") if any(view.usage for view in views) else ()
     header = ("ID", "NAME", "RUNS", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS", *usage)
@@ -133,7 +133,9 @@ def _describe_wait_reason(view: TaskView, now: float) -> str:
 
 # --- resource usage ------------------------------------------------------------------------------------------------
 def attach_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
-    """Return the tasks with their resource usage, where the leader has it. JSON output does not wait for the first samples."""
+    """Return the task views with their resource usage attached, if the leader has measured it. When the output format
+    is JSON, do not wait for the first usage samples.
+    """
     views = list(views)
     services = dict.fromkeys(view.task.service_id for view in views if view.task.is_live)
     if context.quiet or not services:

@@ -1,7 +1,7 @@
 """Computes the ordered steps that deploy a stack, from its desired and current state.
 
-Each step holds the request that performs it, so the plan shown is exactly what is executed. Objects that already match
-need no step. Settings for which Compose files have no key keep their value.
+Each step holds the request that performs it, so the plan shown is exactly what is executed. Objects that are already up
+to date need no step. Settings that cannot be expressed in a Compose file keep their current values.
 """
 
 from __future__ import annotations
@@ -68,12 +68,12 @@ class ClusterInventory:
 
 @frozen
 class ChangeService:
-    """A deploy request that updates a service's stored spec to match the desired one."""
+    """A deploy request that updates a service's stored spec to match the desired spec."""
 
     id: str
     wanted: ServiceSpec
     stale: frozenset[str]
-    """The `make_name_key` of each secret and config whose newest content differs from what the service's tasks have."""
+    """The name keys (see `make_name_key`) of the secrets and configs for which the service's tasks have outdated content."""
 
 
 StepRequest: TypeAlias = "Request[Any] | ChangeService"
@@ -161,9 +161,11 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
 
 
 def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
-    """Return True if the service is a job only because others wait for it to complete or because it has a schedule.
+    """Return True if the service is implicitly a job, because it has a cron schedule or because another service waits
+    for it to complete.
 
-    Such a service is recreated if it was not a job before, since it exits soon anyway.
+    If such a service already exists in another mode, the deploy recreates it instead of rejecting the mode change. This
+    is harmless because a job's tasks are short-lived anyway.
     """
     return spec.schedule is not None or any(
         needed.service == spec.name and needed.condition is StartCondition.COMPLETED
@@ -180,8 +182,8 @@ def find_outdated_labels(stack: Stack, inventory: ClusterInventory) -> list[str]
 
 # --- the steps -----------------------------------------------------------------------------------------------------
 def build_file_updates(stack: Stack, inventory: ClusterInventory) -> list[UpdateFile]:
-    """Return the requests that update existing secrets and configs. They skip the stack's own services, which are
-    updated separately.
+    """Return the requests that update existing secrets and configs. The requests do not update the stack's own
+    services, because the deploy updates those services separately.
     """
     there = {make_name_key(it.kind, it.name): it for it in inventory.files}
     leave = tuple([spec.name for spec in stack.services])
@@ -206,14 +208,17 @@ def plan_deploy_steps(
 ) -> Iterator[DeployStep]:
     """Yield all deploy steps in dependency order.
 
-    `previews` holds, for each update of a secret or config, the result that it would have if it skipped no service.
+    `previews` holds the predicted result of each secret or config update, computed as if no service were excluded from
+    the update.
     """
     networks = {make_network_key(it.network.name) for it in inventory.networks}
     for network in stack.networks:
         if make_network_key(network.name) not in networks:
             yield DeployStep("create", "network", network.name, request=CreateNetwork.from_spec(network))
     stale: dict[str, set[str]] = {}
-    """Maps a service to the `make_name_key` of each file whose new content its tasks do not have."""
+    """Maps each service to the name keys (see `make_name_key`) of the secrets and configs for which its tasks have
+    outdated content.
+    """
     there = {make_name_key(it.kind, it.name) for it in inventory.files}
     for file in stack.files:
         if make_name_key(file.kind, file.name) not in there:
@@ -252,7 +257,9 @@ def plan_deploy_steps(
 
 
 def _plan_replication_steps(stack: Stack, inventory: ClusterInventory, *, ends_failover: bool) -> Iterator[DeployStep]:
-    """Yield the changes to replication rules: either those that turn automatic failover off, or all others."""
+    """Yield the deploy steps that change volume replication rules. If `ends_failover` is set, yield only the steps that
+    turn automatic failover off. Otherwise yield only the remaining steps.
+    """
     there = {it.volume.name: it.volume.copies.rule for it in inventory.volumes}
     for wanted in stack.copies:
         stored = there.get(wanted.name, ReplicationPolicy())
@@ -287,8 +294,8 @@ def list_stack_volumes(stack: Stack) -> list[str]:
 
 
 def find_empty_volume_warnings(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
-    """Yield a warning for each volume that would start empty while an unused volume with the same key exists under
-    another stack name.
+    """Yield a warning for each new, empty volume whose data may be in an unused volume of another stack. The two
+    volumes are matched by their Compose key.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
     """
@@ -306,7 +313,7 @@ def find_empty_volume_warnings(stack: Stack, inventory: ClusterInventory) -> Ite
 
 
 def _sort_by_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
-    """Sort services so that each comes after those it depends on.
+    """Sort services so that each service comes after its dependencies.
 
     The cluster starts them in the right order regardless. Creating them in this order avoids warnings about
     dependencies that do not exist yet.
@@ -316,7 +323,7 @@ def _sort_by_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
 
 
 def group_by_start_order(specs: Iterable[ServiceSpec]) -> list[list[str]]:
-    """Return the names of the services in groups that start one after another."""
+    """Group the service names by start order. Each group starts after the previous group."""
     return sort_by_start_order({spec.name: [needed.service for needed in spec.after] for spec in specs})
 
 
@@ -382,8 +389,8 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale: Col
 
 
 def _choose_image(stored: str, desired: str) -> str:
-    """Return the stored image reference if the desired one has the same name and tag but no digest, otherwise the
-    desired one.
+    """Choose the image reference to deploy. Keep `stored` if `desired` has the same name and tag and specifies no
+    digest. Otherwise return `desired`.
     """
     return stored if to_familiar_name(format_image_name(stored)) == to_familiar_name(desired) else desired
 

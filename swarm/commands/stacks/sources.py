@@ -41,13 +41,13 @@ def load_compose_files(files: Sequence[str]) -> list[ComposeFile]:
 
 
 def read_file(path: str) -> bytes:
-    """Read a file that the user named, with a size limit, since a device may never reach EOF."""
+    """Read a user-specified file, up to a size limit. The limit is needed because a device file may never reach EOF."""
     return read_at_most(path, TOTAL_CHARACTERS_MAX)
 
 
 def _find_default_files() -> list[str]:
-    """Return the files listed in `COMPOSE_FILE`, or else the default file and its override. Print a note unless only
-    the default file is used.
+    """Return the files listed in `COMPOSE_FILE`. If that variable is not set, return the default Compose file and its
+    override file. Print a note unless only the default file is used.
     """
     variables = {**_read_dotenv(), **os.environ}
     named = variables.get(COMPOSE_FILE_VARIABLE, "")

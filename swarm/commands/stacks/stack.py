@@ -58,7 +58,9 @@ from swarm.wire.messages.volumes import ListVolumes
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
 LOGIN_CHECK_TIMEOUT_S = 20.0
-"""Seconds to wait for a manager to compare a registry login. Long enough for an election."""
+"""Seconds to wait for a manager to compare registry credentials with the stored credentials. The timeout is long enough
+for a leader election.
+"""
 
 
 class ResolveImagePolicy(StrEnum):
@@ -129,7 +131,7 @@ def _fetch_inventory(context: Context) -> ClusterInventory:
 
 
 def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
-    """Make the stack match the files: show the changes, apply them, and wait for all services."""
+    """Deploy a stack from Compose files: show the planned changes, apply them, and wait for all services to converge."""
     found = load_compose_files(files)
     stack = _load_stack(name, found)
     if options.build and not options.plan:
@@ -195,7 +197,7 @@ def _show_steps(context: Context, steps: Sequence[DeployStep]) -> None:
 
 
 def _apply_steps(context: Context, steps: Sequence[DeployStep]) -> tuple[list[Service], list[Service]]:
-    """Apply all steps. Return the services to wait for, and those that are being removed."""
+    """Apply all deploy steps. Return two lists: the services to wait for, and the services that are being removed."""
     written: dict[str, Service] = {}
     removed: list[Service] = []
     for step in steps:
@@ -224,7 +226,9 @@ def _send_step(context: Context, request: StepRequest) -> object:
 def _resolve_images(
     context: Context, stack: Stack, inventory: ClusterInventory, options: DeployOptions
 ) -> Iterator[ServiceSpec]:
-    """Yield the services with registry credentials and current image digests. The registry is queried once per image."""
+    """Yield the stack's service specs, with registry credentials and current image digests added. The registry is
+    queried once per image.
+    """
     stored = {view.service.spec.name: view.service.spec.task.runtime for view in inventory.services}
     known: dict[str, str] = {}
     silent: set[str] = set()
@@ -243,10 +247,11 @@ def _resolve_images(
 
 
 def _omit_unchanged_logins(context: Context, stack: Stack, inventory: ClusterInventory) -> Iterator[ServiceSpec]:
-    """Yield the services, without the registry logins that the cluster already has but hides from this user.
+    """Yield the stack's service specs, omitting registry credentials that the cluster already stores but hides from
+    this user.
 
-    The command cannot compare a hidden login with its own, so it asks a manager. A service without a login keeps the
-    stored one.
+    The command cannot read hidden credentials, so it asks a manager to compare them. A service that is deployed without
+    credentials keeps its stored credentials.
     """
     stored = {view.service.spec.name: view.service for view in inventory.services}
     for spec in stack.services:
@@ -323,7 +328,9 @@ def export(context: Context, name: str) -> None:
 
 
 def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
-    """Remove stacks: first their services, then, once the last task has exited, the objects they used. Volumes are kept."""
+    """Remove stacks. The services are removed first. The other objects that they used are removed once the last task
+    has exited. Volumes are kept.
+    """
     found = {name: _fetch_stack_objects(context, name) for name in names}
     for name, own in found.items():
         if users := own.find_outside_consumers():

@@ -20,7 +20,7 @@ NAME_WIDTH_FRACTION = 0.35
 
 
 class TopList(StrEnum):
-    """The lists that can be shown, in the order of their number keys."""
+    """The list views that `swarm top` can show, in the order of the number keys that select them."""
 
     SERVICES = "services"
     TASKS = "tasks"
@@ -30,7 +30,9 @@ class TopList(StrEnum):
 
 @frozen
 class Column:
-    """A column of a list. A `width` of 0 marks the name column, which is as wide as needed, or the last column, which
+    """A column in a `swarm top` list.
+
+    A `width` of 0 means that the width is variable: the name column is as wide as its content, and the last column
     takes the remaining space.
     """
 

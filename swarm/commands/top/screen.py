@@ -1,5 +1,5 @@
-"""Renders the `swarm top` screen and handles its keys. It performs no I/O: it takes cluster state and keys, and returns
-lines.
+"""Renders the `swarm top` screen and handles key presses. This module performs no I/O: it takes the cluster state and
+key presses as input, and returns the lines to display.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Screen:
     details: Sequence[str] | None = None
     _height: int = 24
     _held: object = None
-    """The identity of the row that the user selected. The selection follows it when the list changes."""
+    """The identity of the row that the user selected. It keeps the same row selected when the list changes."""
     _known: tuple[object, list[Any]] = (None, [])
     """The cached value of `rows`, and the inputs it was computed from."""
 
@@ -252,7 +252,9 @@ class Screen:
 
 
 def _get_row_identity(row: Any) -> object:
-    """Return a value that identifies a row even after it has changed. Events never change, so they identify themselves."""
+    """Return a stable identity for a row, which stays the same when the row's content changes. An event row never
+    changes, so it serves as its own identity.
+    """
     return getattr(row, "id", row)
 
 

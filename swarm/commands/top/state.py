@@ -25,7 +25,7 @@ EVENTS_MAX = 1_000
 
 @define
 class TopState:
-    """The cluster state available for display. `now` is the leader's clock at its last message."""
+    """The cluster state that `swarm top` displays. `now` is the leader's time when it sent its most recent message."""
 
     services: dict[str, ServiceRow] = field(factory=dict)
     tasks: dict[str, TaskRow] = field(factory=dict)

@@ -1,5 +1,6 @@
 """Implements `swarm ui`, a live view of the cluster in the browser.
 
-`serve` runs the server, `site` handles the requests that `guard` admits, and `daemon` maintains the link to the node.
-`rows` builds the rows and groups explanations, for `swarm top` as well. `page` holds the files for the browser.
+`serve` runs the server, `site` handles the requests that `guard` accepts, and `daemon` maintains the connection to the
+node. `rows` builds the table rows and groups the placement explanations; `swarm top` uses it too. `page` holds the
+files for the browser.
 """

@@ -9,7 +9,7 @@ from swarm.wire.local_link import DaemonLink, open_daemon_link
 
 
 class DaemonConnection:
-    """A shared connection to the daemon at a socket. The link runs in `nursery`, so that it outlives any single reader."""
+    """A shared connection to the daemon's socket. The connection runs in `nursery`, so that it outlives any single reader."""
 
     def __init__(self, path: str, nursery: trio.Nursery) -> None:
         self._path = path

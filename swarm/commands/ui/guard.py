@@ -29,7 +29,9 @@ SECURITY_HEADERS: Headers = (
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cache-Control", "no-store"),
 )
-"""The headers sent with every response. Scripts load only from the package's files, and cannot turn text into markup."""
+"""The security headers sent with every response. They allow scripts to load only from this package's files, and prevent
+scripts from inserting text as HTML.
+"""
 
 
 def check_request(request: HttpRequest, key: str, *, is_public: bool) -> HttpRejection | None:

@@ -1,7 +1,7 @@
-"""Builds the rows that `swarm ui` and `swarm top` show from the leader's stream.
+"""Builds the rows that `swarm ui` and `swarm top` display, using the state that the leader streams.
 
-A row holds the display text, so that both views show the same thing, and a `tone`, which indicates how much attention
-it needs.
+Each row holds its display text, so that both views show the same thing. It also has a `tone`, which indicates its
+severity.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ MANAGER_LAG_ENTRIES_MAX = 1_000
 COMMAND_LENGTH_MAX = 1_000
 """The maximum number of characters of a command shown in a service's details."""
 TASK_NAMES_SHOWN_MAX = 5
-"""The maximum number of tasks named in a group. The rest are only counted."""
+"""The maximum number of task names shown in a group of tasks with the same explanation. Additional tasks are only counted."""
 EXPLANATION_GROUPS_MAX = 50
-"""The maximum number of groups shown. Groups of pending tasks come first."""
+"""The maximum number of task groups shown in a placement explanation. Groups of pending tasks come first."""
 
 
 class Tone(StrEnum):
@@ -48,7 +48,7 @@ class Tone(StrEnum):
     BUSY = "busy"
     """An operation is in progress."""
     WAITING = "waiting"
-    """Something is missing, but may recover without intervention."""
+    """The object is waiting for something that is missing, and may recover without intervention."""
     BAD = "bad"
     IDLE = "idle"
     """The object has finished, or is stopped or paused on purpose."""
@@ -323,8 +323,8 @@ def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
 
 
 def group_explanations(explanation: ServiceExplanation) -> dict[str, Any]:
-    """Group the result of `svc why` into service-wide `notes`, `groups` of tasks with the same explanation, and a count
-    of omitted groups.
+    """Summarize the result of `svc why` as a JSON object. The object holds the service-wide `notes`, the `groups` of
+    tasks that share an explanation, and the number of omitted groups.
     """
     groups: dict[tuple[object, ...], list[SlotExplanation]] = {}
     for slot in explanation.slots:

@@ -28,14 +28,16 @@ from swarm.wire.messages.control import GetCluster, GetService
 
 LISTEN_HOST = "127.0.0.1"
 DEFAULT_PORT = 4284
-"""The default port. It is the same for everyone, so that a link to part of the page can be shared with someone who also
-has it open.
+"""The default port of the web UI. All users get the same port, so that a link to a section of the page also works for
+another user who is running `swarm ui`.
 """
 ACCESS_KEY_BYTES = 24
 
 
 def serve(context: Context, port: int, open_browser: bool, service: str = "") -> None:
-    """Print the link (to a service's page, if one is named), open it in a browser if possible, and serve until Ctrl-C."""
+    """Serve the web UI until Ctrl-C. Print its URL, and open the URL in a browser if possible. If `service` is given,
+    the URL points to that service's page.
+    """
     if not 0 <= port <= 65_535:
         exit_with_usage_error(f"--port {port} is not a port: choose one from 1 to 65535, or omit it")
     context.ask(GetCluster())  # Fail on a worker before opening anything.
@@ -64,7 +66,9 @@ async def _run_ui_server(socket: str, port: int, key: str, page_path: str, open_
 
 
 async def _open_listeners(port: int) -> list[trio.SocketListener]:
-    """Listen on `port` if it is given, otherwise on the default port, or on a free one if that is taken."""
+    """Open the listening sockets on `port`. If no port is given, use the default port, or any free port if the default
+    is in use.
+    """
     try:
         return await trio.open_tcp_listeners(port or DEFAULT_PORT, host=LISTEN_HOST)
     except OSError:
@@ -74,8 +78,8 @@ async def _open_listeners(port: int) -> list[trio.SocketListener]:
 
 
 def _has_desktop() -> bool:
-    """Return True if a browser can be opened for this terminal. Over SSH it would open on the wrong host, and as root
-    it would not start.
+    """Return True if a browser can be opened from this session. In an SSH session, the browser would open on the wrong
+    host. For the root user, the browser would not start.
     """
     is_here = sys.stdout.isatty() and os.geteuid() != 0 and "SSH_CONNECTION" not in os.environ
     return is_here and bool({"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys())
@@ -83,7 +87,9 @@ def _has_desktop() -> bool:
 
 @contextmanager
 def open_in_browser(link: str) -> Iterator[None]:
-    """Open the link through a file that only this user can read, to keep its key out of the process list."""
+    """Open the link in a browser. The link is passed through a file that only this user can read, so that its secret
+    key does not appear in the process list.
+    """
     with tempfile.NamedTemporaryFile("w", prefix="swarm-ui-", suffix=".html") as file:
         file.write(f'<!doctype html><meta http-equiv="refresh" content="0;url={escape(link)}"><title>swarm</title>')
         file.flush()

@@ -72,7 +72,7 @@ def load_page_files() -> dict[str, StaticFile]:
 
 
 class UiRequestHandler:
-    """Handles the browser's requests. `key` is the secret from the link."""
+    """Handles the browser's HTTP requests. `key` is the secret access key from the URL that `swarm ui` printed."""
 
     def __init__(self, daemon: DaemonConnection, key: str) -> None:
         self._daemon = daemon
@@ -129,8 +129,8 @@ class UiRequestHandler:
         )
 
     def _stream_json(self, request: Subscribe[T], build_document: Callable[[T], Any]) -> Response:
-        """Return a response that streams JSON documents. An error is sent as the last document, since the status has
-        already been sent.
+        """Return an HTTP response that streams JSON documents. An error is reported as the final document, because the
+        HTTP status has already been sent by then.
         """
 
         async def body() -> AsyncGenerator[bytes, None]:

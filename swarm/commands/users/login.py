@@ -90,7 +90,7 @@ def use_context(name: str) -> None:
 
 
 def remove_contexts(names: Sequence[str]) -> None:
-    """Remove contexts from this host. The users remain in their clusters."""
+    """Remove contexts from this host. The corresponding user accounts are not removed from their clusters."""
     with exit_on_error():
         user_logins.remove_logins(names)
     output.print_lines(names)

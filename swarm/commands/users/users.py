@@ -130,7 +130,7 @@ def remove(context: Context, names: Sequence[str]) -> None:
 
 
 def describe_permissions(user: UserView) -> str:
-    """Describe a user's permissions, as a phrase that follows "may"."""
+    """Describe a user's permissions as a verb phrase that completes the sentence "The user may ..."."""
     if user.access is UserRole.ADMIN:
         return "everything (admin)"
     if user.access is UserRole.VIEWER:

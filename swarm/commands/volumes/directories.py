@@ -44,7 +44,7 @@ R = TypeVar("R")
 POLL_INTERVAL_S = 0.5
 """Seconds between polls for the progress of a move, a promotion or a deletion."""
 DELETION_PENDING = "pending"
-"""The value of `DirectoryView.deletion` until the node has deleted the directory or refused to."""
+"""The value of `DirectoryView.deletion` while the node has not yet deleted the directory or rejected the deletion."""
 INCLUDED_IN_PRIMARY_RELATION = "included"
 """The value of `DirectoryView.relation` for a directory whose writes are all contained in the primary."""
 
@@ -87,7 +87,9 @@ def format_directories(directories: Sequence[DirectoryView]) -> list[str]:
 def promote(
     context: Context, name: str, directory: str, wait: WaitOptions, now: float, *, is_empty: bool, is_confirmed: bool
 ) -> None:
-    """Make a directory the primary, or with `is_empty` start empty on the node that `directory` names."""
+    """Promote a volume directory to be the primary. If `is_empty` is set, create an empty primary directory instead, on
+    the node that `directory` names.
+    """
     view = context.ask(InspectVolume(name))
     directories = context.ask(ListVolumeDirectories(name))
     if is_empty:
@@ -119,7 +121,9 @@ def describe_promotion(
     companions: Sequence[VolumeView],
     now: float,
 ) -> Iterator[str]:
-    """Yield the lines that tell an operator what a promotion does. `chosen` is None for an empty start on the node `target`."""
+    """Yield lines that describe the effects of a promotion to the operator. `chosen` is the directory to promote, or
+    None if the volume will start empty on the node `target`.
+    """
     name = view.volume.name
     if chosen is None:
         yield f"Volume {name} will start EMPTY on {target}."
@@ -145,7 +149,7 @@ def describe_promotion(
 
 
 def _may_have_newer_writes(directory: DirectoryView, chosen_directory: DirectoryView | None) -> bool:
-    """Return True if a directory is a primary, or may have later writes than the chosen one."""
+    """Return True if `directory` is a primary, or may contain newer writes than `chosen_directory`."""
     if directory.role == DirectoryRole.PRIMARY or directory.relation == "newer":
         return True
     return chosen_directory is None or (directory.written_at or 0) > (chosen_directory.written_at or 0)
@@ -200,7 +204,7 @@ def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]
 
 
 def _check_promotions(context: Context, names: Sequence[str]) -> str:
-    """Return what the promotion waits for, or an empty string once it is complete."""
+    """Return a description of what the promotion is waiting for, or an empty string once the promotion is complete."""
     for name in names:
         for home in context.ask(InspectVolume(name)).volume.homes:
             if home.promotion is not None and home.promotion.error:
@@ -211,7 +215,9 @@ def _check_promotions(context: Context, names: Sequence[str]) -> str:
 
 
 def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *, is_confirmed: bool) -> None:
-    """Delete the named directories, or all whose data the primary includes."""
+    """Delete the given directories of a volume. If `ids` is empty, delete every directory whose data is fully contained
+    in the primary directory.
+    """
     doomed = context.ask(PruneDirectories(name, tuple(ids), is_dry_run=True))
     if not doomed:
         context.show(doomed, [], lambda: output.print_lines([f"volume {name} has nothing to prune"]))
@@ -255,7 +261,7 @@ def _format_total_size(directories: Sequence[DirectoryView]) -> str:
 
 
 def _check_deletions(context: Context, name: str, directories: Sequence[DirectoryView]) -> str:
-    """Return what the deletion waits for, or an empty string once it is complete."""
+    """Return a description of what the deletion is waiting for, or an empty string once the deletion is complete."""
     # Listing directories makes the nodes measure them, so poll the stored volume for as long as it has the answer.
     view = _send_request_or_none(context, InspectVolume(name))
     pending = set() if view is None else {one.node_id for one in view.volume.deletions if not one.error}
@@ -295,7 +301,9 @@ def _confirm_or_exit(question: str, is_confirmed: bool) -> None:
 
 
 def _poll_until_done(check: Callable[[], str], wait: WaitOptions, operation: str, name: str) -> None:
-    """Show the text that `check` returns until it is empty. `check` raises `_NodeOperationFailed` if waiting is pointless."""
+    """Poll `check` and display the progress text that it returns, until it returns an empty string. `check` raises
+    `_NodeOperationFailed` if the operation cannot succeed.
+    """
     wait, display, hint = (
         wait.start_timer(),
         ProgressDisplay(wait.quiet),

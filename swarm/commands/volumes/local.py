@@ -40,8 +40,8 @@ from swarm.wire.messages.volumes import (
 RESTART_TIMEOUT_S = 15.0
 """Seconds that `volume move` waits for services to run again after their data has arrived."""
 COPY_ERROR_GRACE_S = 30.0
-"""Seconds before a failing replication round is shown in the list. Its first attempt may fail just because the other
-node has not been notified yet.
+"""Seconds that a replication round must keep failing before the volume list shows the error. The first attempt may fail
+only because the other node has not been notified yet.
 """
 
 
@@ -189,7 +189,9 @@ def _format_duration(seconds: float) -> str:
 
 
 def move(context: Context, name: str, node: str, wait: WaitOptions) -> None:
-    """Move a volume with its data, and wait until its services run there. Fail if the move ends anywhere else."""
+    """Move a volume and its data to `node`, and wait until the volume's services are running there. Fail if the volume
+    ends up on any other node.
+    """
     view = context.ask(MoveVolume(name, node))
     target = _find_move_target(view.volume)
     if target is not None and not wait.detach:
@@ -200,8 +202,8 @@ def move(context: Context, name: str, node: str, wait: WaitOptions) -> None:
 
 
 def _find_move_target(volume: Volume) -> NodeId | None:
-    """Return the node that the volume is moving to. If its primary node has left the cluster, the move starts from a
-    replica.
+    """Return the node that the volume is moving to, or None if it is not moving. Recovery from a replica also counts as
+    a move; it is used when the primary node has left the cluster.
     """
     if volume.move is not None:
         return volume.move.target
@@ -239,7 +241,9 @@ def _count_running_tasks(context: Context, services: Collection[str]) -> dict[st
 
 
 def _wait_for_restart(context: Context, previous_counts: Mapping[str, int], wait: WaitOptions) -> None:
-    """Wait briefly for the services that ran before the move. The move has succeeded even if they are slow to start."""
+    """Wait briefly for the services that were running before a volume move to restart. The move counts as successful
+    even if they are slow to start.
+    """
     until_s = monotonic_seconds() + RESTART_TIMEOUT_S
     while starting := [
         name for name, count in _count_running_tasks(context, previous_counts).items() if count < previous_counts[name]

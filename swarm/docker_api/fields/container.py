@@ -132,7 +132,9 @@ MOUNT_SECTION = SectionConverter(
 
 @frozen
 class FileTargetConverter:
-    """The converter for the name under which a task sees a secret or config. An empty `target` means the file's own name."""
+    """The converter for the file name under which a task sees a secret or config. An empty `target` means that the name
+    of the secret or config is used.
+    """
 
     def show(self, value: FileReference, names: NameTranslator) -> Json:
         return value.target or value.name
@@ -171,7 +173,9 @@ def _make_file_section(kind: FileKind) -> SectionConverter:
 
 @frozen
 class FileReferencesConverter:
-    """The converter for a task's secrets or configs. A file that the task already uses keeps its version."""
+    """The converter for a task's secret or config references. A secret or config that the task already uses stays at
+    its current version.
+    """
 
     kind: FileKind
     items: ListConverter

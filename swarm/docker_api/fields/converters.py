@@ -57,8 +57,8 @@ NUMERIC_STRING_CONVERTER = ValueConverter(lambda value: str(value or 0), lambda 
 
 
 def make_unsigned_converter(maximum: int = INT64_MAX) -> ValueConverter:
-    """Return a converter for an unsigned integer. Output is clamped, as an out-of-range value makes clients reject the
-    response.
+    """Return a converter for an unsigned integer. Rendered values are clamped to `maximum`, because clients reject a
+    response that contains an out-of-range value.
     """
 
     def read(json_field: JsonField) -> int:
@@ -112,7 +112,9 @@ def _parse_numeric_string(json_field: JsonField) -> int:
 
 @frozen
 class OptionSubsetConverter:
-    """A converter that maps the `known` options in a tuple to one JSON field, leaving the other options unchanged."""
+    """A converter that maps a subset of an options tuple to one JSON field. Only the options listed in `known` are
+    mapped; the other options are left unchanged.
+    """
 
     known: frozenset[str]
     to_json: Any
@@ -145,7 +147,7 @@ SERVICE_MODES_BY_NAME: dict[str, type[ServiceMode]] = {
     "replicated-job": ReplicatedJob,
     "global-job": GlobalJob,
 }
-"""The service modes by the names used outside specs, as in filters."""
+"""A mapping from mode name to service mode. These names are used outside of specs, for example in filters."""
 
 
 @frozen
@@ -201,7 +203,7 @@ class FileIdConverter:
 
 @frozen
 class OutputOnlyConverter:
-    """The converter for a field that duplicates another one. Values from clients are ignored."""
+    """The converter for an output-only field that duplicates another field. Values that clients send are ignored."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
         return value
@@ -299,7 +301,9 @@ def _parse_seccomp(json_field: JsonField) -> Iterator[str]:
 
 @frozen
 class PrivilegesConverter:
-    """The converter for the security options that the API has fields for. Other options are left unchanged."""
+    """The converter for the security options that have dedicated fields in the Docker API. Other security options are
+    left unchanged.
+    """
 
     def show(self, value: Iterable[str], names: NameTranslator) -> Json:
         return _render_privileges(value)

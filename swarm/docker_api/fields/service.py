@@ -1,7 +1,7 @@
 """Lists every Docker Engine API field of a service, with its JSON key, its spec attribute and its converter.
 
-A non-empty key that is not listed here is rejected by name. Keys that clients send for systems other than Linux use a
-constant converter.
+If a request has a non-empty key that is not listed here, it is rejected with an error that names the key. Keys that
+apply only to systems other than Linux use a constant converter.
 """
 
 from __future__ import annotations
@@ -249,7 +249,8 @@ UPDATE_CONFIG_SECTION = SectionConverter(
 class PublishModeConverter:
     """The converter for a port's publish mode.
 
-    Clients always send a mode, so `ingress` is treated as the default: publish on every node if that is possible.
+    Clients always send a mode, even if the user did not choose one. `ingress` is therefore treated as the default mode,
+    which publishes the port on every node if possible.
     """
 
     def show(self, value: Port, names: NameTranslator) -> Json:
@@ -264,7 +265,9 @@ class PublishModeConverter:
 
 @frozen
 class PublishedPortConverter:
-    """The converter for a published port that the user chose. As in Docker, an assigned port is reported outside the spec."""
+    """The converter for a published port number that the user chose. As in Docker, an automatically assigned port
+    number is reported outside the spec.
+    """
 
     def show(self, value: Port, names: NameTranslator) -> Json:
         return 0 if value.is_assigned else value.published
@@ -287,7 +290,9 @@ PORT_SECTION = SectionConverter(
 
 
 def _read_endpoint_mode(json_field: JsonField) -> EndpointMode:
-    """Parse the endpoint mode. Clients send `vip` unless the user chose a mode, so it is treated as `AUTO`."""
+    """Parse the endpoint mode. `vip` is mapped to `AUTO`, because clients send `vip` whenever the user did not choose a
+    mode.
+    """
     found = make_enum_converter(EndpointMode.VIP).from_json(json_field)
     return EndpointMode.DNSRR if found is EndpointMode.DNSRR else EndpointMode.AUTO
 

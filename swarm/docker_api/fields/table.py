@@ -87,9 +87,9 @@ class SectionConverter:
 
     fields: tuple[FieldMapping, ...]
     blank: Any = None
-    """The value that a missing section stands for. The section is omitted for an object that equals it."""
+    """The value that a missing section represents. The section is omitted from the JSON if the object equals this value."""
     first: Any = None
-    """The object that a section is merged into if there is no current one."""
+    """The initial object that a parsed section is merged into when there is no current object."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
         if value is None or value == self.blank:
@@ -121,13 +121,15 @@ class SectionConverter:
 
 
 def nest_fields(key: str, *fields: FieldMapping) -> FieldMapping:
-    """Return a mapping for a nested JSON object whose fields belong to the enclosing spec object."""
+    """Return a field mapping for a nested JSON object whose fields map directly to attributes of the enclosing spec object."""
     return FieldMapping(key, "", SectionConverter(fields))
 
 
 @frozen
 class ListConverter:
-    """A converter between a tuple and a JSON list. Each item is merged into the current one with the same `identity`."""
+    """A converter between a tuple and a JSON list. Each parsed item is merged into the existing item that has the same
+    `identity`.
+    """
 
     section: SectionConverter
     identity: Callable[[Any], Any]
@@ -153,7 +155,9 @@ class ListConverter:
         return tuple(found)
 
     def _pop_unchanged_item(self, json_field: JsonField, items: list[Any], names: NameTranslator) -> Any:
-        """Remove and return the item that the client sent back unchanged, or return None if there is none."""
+        """Find the item in `items` that the client sent back unchanged, remove it from the list, and return it. Return
+        None if no item matches.
+        """
         for at, item in enumerate(items):
             if self.section.read(json_field, item, names) is item:
                 return items.pop(at)

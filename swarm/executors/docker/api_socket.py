@@ -55,7 +55,7 @@ def build_symlink_archive(links: tuple[str, ...], name: str) -> bytes:
 
 
 def _resolve_var_run(path: str) -> PurePosixPath:
-    """Return the container path with /var/run replaced by /run, since most images link one to the other."""
+    """Return the container path with /var/run replaced by /run, because /var/run is a symlink to /run in most images."""
     return PurePosixPath(path.replace("/var/run", "/run", 1) if path.startswith("/var/run") else path)
 
 

@@ -40,7 +40,9 @@ LABEL_TASK_NAME = "swarm.task.name"
 LABEL_NODE_ID = "swarm.node.id"
 LABEL_CLUSTER_ID = "swarm.cluster.id"
 LABEL_NODE_STATE = "swarm.node.state"
-"""The label whose value is the path of a directory that exists for as long as the node's state does."""
+"""The container label that holds the path of a marker directory. The directory exists for as long as the owning node's
+state exists.
+"""
 LABEL_SERVICE_ID = "swarm.service.id"
 LABEL_SERVICE_NAME = "swarm.service.name"
 LABEL_REVISION = "swarm.service.revision"
@@ -49,13 +51,13 @@ LABEL_STACK = "swarm.stack"
 this label cannot be set by a deployer.
 """
 LABEL_INHERITED_VOLUMES = "swarm.volumes"
-"""The label that lists the volumes that a container inherited from its predecessor, separated by commas. They are
-deleted with the container.
+"""The label that lists the volumes that a container inherited from the container it replaced, separated by commas.
+These volumes are deleted with the container.
 """
 
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
-"""The smallest quota that the kernel accepts."""
+"""The smallest CPU quota that the kernel accepts, in microseconds."""
 NANOSECONDS_PER_SECOND = 1_000_000_000
 RESOLVER_FILE = "/etc/resolv.conf"
 
@@ -100,9 +102,10 @@ def build_container_config(
 
 
 def get_stack_network_name(workload: Workload) -> str:
-    """Return the engine's name for the stack bridge that the task's container uses in place of the default bridge.
+    """Return the engine's name for the per-stack bridge network that a confined task's container uses instead of the
+    default bridge.
 
-    The name is empty if the task is not confined, or has another network. See `stack_bridges.py`.
+    Return an empty string if the task is not confined or uses another network. See `stack_bridges.py`.
     """
     confinement, task = workload.spec.confinement, workload.spec.task
     spec = task.runtime
@@ -126,8 +129,8 @@ def get_stop_grace_s(spec: ContainerSpec) -> float:
 
 
 def list_volumes_to_create(spec: ContainerSpec) -> list[Mount]:
-    """Return the mounts whose named volume must be created before the container, either to invoke its driver or to
-    verify that an existing volume matches.
+    """Return the mounts whose named volumes must be created before the container. Creating a volume first either
+    invokes its driver or verifies that an existing volume matches the mount.
     """
     return [
         mount
@@ -169,7 +172,9 @@ def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
 
 
 def _build_resource_env(workload: Workload) -> list[str]:
-    """Return environment variables for the task's generic resources, with the names that images built for Docker expect."""
+    """Return environment variables that describe the task's generic resources. The variable names are the ones that
+    images built for Docker expect.
+    """
     return [
         f"DOCKER_RESOURCE_{resource.kind.upper()}={','.join(resource.items) or resource.amount}"
         for resource in workload.generic
@@ -267,13 +272,15 @@ def _list_gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str,
 
 
 def _are_device_files(gpus: tuple[str, ...]) -> bool:
-    """Return True if the GPUs assigned to a task are files in /dev, as opposed to names for the vendor's runtime."""
+    """Return True if the GPUs assigned to a task are device files in /dev, rather than names that the GPU vendor's
+    container runtime resolves.
+    """
     return bool(gpus) and gpus[0].startswith("/dev/")
 
 
 def _build_gpu_request(gpu_option: str, reserved: tuple[str, ...]) -> JsonObject:
-    """Return the engine's device request for GPUs, as `docker run --gpus` builds it. A task sees only the GPUs that it
-    has `reserved`.
+    """Return the engine's device request for GPUs, in the same form as `docker run --gpus`. The task can access only
+    the GPUs listed in `reserved`.
     """
     if reserved and gpu_option.isdecimal():
         by_interface = {"Driver": "cdi"} if "=" in reserved[0] else {}
@@ -285,12 +292,12 @@ def _build_gpu_request(gpu_option: str, reserved: tuple[str, ...]) -> JsonObject
 
 
 def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: str) -> list[Json]:
-    """Return the bind mount of resolv.conf for a container on cluster networks. Without it, the engine would add its
-    own name server.
+    """Return the bind mount of resolv.conf for a container on cluster networks. Without this mount, the engine would
+    add its own name server.
 
-    That server knows only the hostnames of containers on this host. If a service's containers used the service name as
-    their hostname, the service would appear to have a single task. With SELinux, only `Binds` can make the file
-    readable by containers (option `z`).
+    The engine's name server knows only the hostnames of containers on this host. If a service's containers used the
+    service name as their hostname, the service would appear to have a single task. The mount uses `Binds` because,
+    under SELinux, only `Binds` can make the file readable by containers (option `z`).
     """
     is_own = spec.network is NetworkMode.HOST or any(mount.target == RESOLVER_FILE for mount in spec.mounts)
     return [f"{resolver_file}:{RESOLVER_FILE}:ro,z"] if network and not is_own else []
@@ -317,8 +324,8 @@ def _build_device_mapping(device_spec: str) -> Json:
 
 
 def _needs_short_mount_syntax(mount: Mount) -> bool:
-    """Return True if a mount should use the syntax of `docker run --volume`. That syntax creates a missing source on
-    every engine, whereas the mount API can do so only since version 23.
+    """Return True if a mount must use the short syntax of `docker run --volume`. The short syntax creates a missing
+    source on every engine version, whereas the mount API can do so only since version 23.
     """
     if (
         mount.type is not MountType.BIND
@@ -380,8 +387,8 @@ def _build_mount(mount: Mount) -> Json:
 
 
 def _build_file_mount(workload: Workload, file_reference: FileReference) -> Json:
-    """Return the mount for a secret or config. This uses the mount API because it rejects a missing source, where
-    `Binds` would create a directory.
+    """Return the mount for a secret or config. The mount API is used because it rejects a missing source file, whereas
+    `Binds` would create a directory in its place.
     """
     return {
         "Type": "bind",
@@ -392,8 +399,8 @@ def _build_file_mount(workload: Workload, file_reference: FileReference) -> Json
 
 
 def _format_tmpfs_options(mount: Mount) -> str:
-    """Return the mount's options for `HostConfig.Tmpfs`, which every engine supports. The mount API gained `exec` only
-    in recent versions.
+    """Format a tmpfs mount's options for `HostConfig.Tmpfs`. That field is used because every engine supports it,
+    whereas the mount API supports the `exec` option only in recent versions.
     """
     _check_mount_target(mount)
     if mount.source:

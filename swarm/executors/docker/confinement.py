@@ -76,8 +76,8 @@ _HOST_CONFIG_CHECKS: Mapping[str, Callable[[Any], list[Privilege | None]]] = {
 
 
 def apply_quota_caps(workload: Workload) -> Workload:
-    """Return the workload with a limit on every resource that is under a quota. A resource that has no limit is limited
-    to its reservation.
+    """Return the workload with a limit set for every resource that is subject to a quota. If the spec sets no limit for
+    such a resource, its reservation is used as the limit.
     """
     spec = workload.spec
     if spec.confinement is None or not spec.confinement.capped:
@@ -94,8 +94,8 @@ def apply_quota_caps(workload: Workload) -> Workload:
 def find_privileged_settings(
     workload: Workload, config: Mapping[str, Any], resolver_file: str
 ) -> Iterator[tuple[str, Privilege]]:
-    """Yield each container setting that needs a host privilege, along with that privilege. Volumes and a sidecar's
-    target are checked separately.
+    """Yield each container setting that requires a host privilege, together with that privilege. Volumes, and the
+    container whose network a sidecar shares, are checked separately.
     """
     yield from ((key, Privilege.PRIVILEGED) for key in config if key not in _UNPRIVILEGED_KEYS)
     for key, value in config["HostConfig"].items():
@@ -172,9 +172,10 @@ def check_new_volume(workload: Workload, name: str, driver: str, options: Mappin
 async def check_container(
     engine: Engine, workload: Workload, config: Mapping[str, Any], resolver_file: str, generated: Collection[str]
 ) -> None:
-    """Raise `ExecutorError` if the container exceeds the task's confinement.
+    """Raise `ExecutorError` if the container's configuration violates the task's confinement.
 
-    `generated` holds the volume names that the node chose: those of shares, and a predecessor's anonymous volumes.
+    `generated` holds the volume names that the node generated. These are the volumes for network shares and the
+    anonymous volumes inherited from the previous container.
     """
     confinement = _get_confinement(workload)
     if confinement is None:
@@ -218,8 +219,8 @@ async def _check_volume_allowed(
 
 
 async def _check_sidecar_target(engine: Engine, mode: str) -> None:
-    """Raise `ExecutorError` if the container whose network a sidecar shares has gained host privileges since the leader
-    checked the sidecar.
+    """Raise `ExecutorError` if a sidecar's target container has gained host privileges since the leader checked the
+    sidecar. The target is the container whose network the sidecar shares.
     """
     seen: set[str] = set()
     while mode.startswith(CONTAINER_MODE_PREFIX) and mode not in seen:

@@ -39,7 +39,7 @@ POLL_INTERVAL_MIN_S = 0.002
 POLL_INTERVAL_MAX_S = 0.5
 """The maximum number of seconds between status checks of a process that has closed its output but is still running."""
 OUTPUT_BYTES_MAX = 64 * 1024
-"""The number of bytes after which further output of a command is discarded."""
+"""The maximum number of bytes of a command's output to keep. Any further output is discarded."""
 KILL_TIMEOUT_S = 5.0
 """Seconds allowed for running `kill` inside the container."""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
@@ -117,8 +117,8 @@ class ContainerExecProcess:
     _opened: HijackedEngineConnection | None = None
     _code: int | None = None
     _is_read: trio.Event | None = None
-    """The event that is set when the caller that took over the terminal's file descriptor (see `lend`) has read all of
-    the output. None if the descriptor has not been handed over.
+    """An event that is set once all terminal output has been read by the caller that borrowed the terminal's file
+    descriptor (see `lend`). None if the descriptor has not been lent.
     """
 
     @property
@@ -245,7 +245,7 @@ class ContainerExecProcess:
 
 
 async def _discard_output(data: bytes, is_error: bool) -> None:
-    """Discard the output of `kill`, which complains if the process has just exited."""
+    """Discard the output of `kill`, which prints an error if the process has just exited."""
 
 
 add_released_names(__name__)

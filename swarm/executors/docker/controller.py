@@ -68,8 +68,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 HEALTH_POLL_INTERVAL_S = 2.0
-"""Seconds between inspections of a container that the engine reports as unhealthy. After a container is paused, it
-keeps that status until a probe succeeds, and failed probes emit no events.
+"""Seconds between inspections of a container that the engine reports as unhealthy. Polling is needed because a
+container that was paused stays unhealthy until a probe succeeds, and failed probes emit no events.
 """
 KILL_WAIT_TIMEOUT_S = 30.0
 """Seconds to wait for the engine to report the exit of a killed container."""
@@ -80,7 +80,7 @@ class ContainerObservation:
     """A snapshot of a container's state."""
 
     changed: trio.Event
-    """The event that is set when the container next changes after this snapshot."""
+    """An event that is set the first time that the container changes after this observation."""
     found: dict[str, Any] | None
     """The engine's inspect result, or None if the container does not exist."""
 
@@ -180,8 +180,8 @@ class DockerController:
     async def wait(self) -> Exit:
         """Wait for the container to exit and return its exit status.
 
-        Raises `TaskExited` if the container was stopped because it became unhealthy, or because the container whose
-        network it shares exited.
+        Raises `TaskExited` if the container had to be stopped. This happens when it becomes unhealthy, or when the
+        container whose network it shares exits.
         """
         found = (await self._get_observation()).found
         if self._sidecar_target is None or not self._sidecar_target.is_task or found is None:
@@ -246,8 +246,8 @@ class DockerController:
         await self._services.stack_bridges.release(get_stack_network_name(self._workload))
 
     def logs(self, options: LogOptions) -> ContainerOutput:
-        """Return the container's output. When following, it waits for the container to start and ends when the
-        container exits.
+        """Return a stream of the container's output. If `options.follow` is set, the stream waits for the container to
+        start, and ends when the container exits.
         """
         return ContainerOutput(partial(self._start_log_reader, options), is_joined=options.joined)
 
@@ -269,8 +269,8 @@ class DockerController:
         return redact_share_credentials(text, self._workload, self._spec.mounts)
 
     def _get_exit_status(self, container_info: dict[str, Any]) -> Exit:
-        """Return the exit status of an inspected container. The engine keeps the error of a failed start, even across
-        restarts.
+        """Return the exit status of an inspected container. If the container failed to start, the status includes the
+        start error, which the engine retains even across restarts.
         """
         state = container_info["State"]
         exit = (
@@ -284,7 +284,9 @@ class DockerController:
         return ExecutorError(f"container {self._name} was removed outside of swarm")
 
     async def _get_observation(self) -> ContainerObservation:
-        """Return the cached observation, or a new one if the container has changed since then."""
+        """Return the cached observation of the container. If the container has changed since it was cached, inspect the
+        container again.
+        """
         return (
             await self._observe_container()
             if self._last_observation is None or self._last_observation.changed.is_set()
@@ -297,8 +299,8 @@ class DockerController:
         return self._last_observation
 
     async def _inspect(self) -> dict[str, Any] | None:
-        """Inspect a container that may be running. Return None only if the engine states that it does not exist; any
-        other refusal raises `TemporaryError`.
+        """Inspect a container that may be running. Return None only if the engine confirms that the container does not
+        exist. Raise `TemporaryError` if the engine rejects the call for any other reason.
         """
         with treat_refusals_as_temporary():
             return await self._own.inspect()
@@ -321,7 +323,9 @@ class DockerController:
             await self._wait_for_health_change(seen)
 
     async def _wait_for_health_change(self, observation: ContainerObservation) -> None:
-        """Wait until the observation is stale. After a pause, failing probes emit no event, so this polls."""
+        """Wait until the container's health may have changed since `observation`. This method also polls, because
+        failing probes emit no events after a container has been paused.
+        """
         is_polling = observation.found is not None and is_marked_unhealthy(observation.found)
         with trio.move_on_after(HEALTH_POLL_INTERVAL_S if is_polling else math.inf):
             await observation.changed.wait()

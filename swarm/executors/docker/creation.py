@@ -50,12 +50,12 @@ from swarm.moved import add_released_names
 from swarm.ports.storage.disk import make_directory
 
 DEFAULT_FILE_MODE = 0o444
-"""The default mode of secrets and configs. They are world-readable because a container may run as any user, and has no
-other users.
+"""The default file mode of secrets and configs. The files are world-readable because the container's process may run as
+any user, and there are no other users in the container.
 """
 NO_SUCH_CONTAINER_MESSAGE = "no such container"
-"""The error text that Docker and Podman use for a missing container. A proxy in front of the engine words its own 404
-errors differently.
+"""The error text that Docker and Podman use for a missing container. A 404 response from a proxy in front of the engine
+has different text.
 """
 
 
@@ -74,11 +74,13 @@ class ControllerDependencies:
     programs: ContainerExecRunner
     stack_bridges: StackBridges
     labels: Mapping[str, str] = field(factory=dict)
-    """The labels to set on every container. They tell other nodes on this host which node owns it."""
+    """The labels to set on every container. They let other nodes on this host identify the node that owns the container."""
     warnings: dict[TaskId, str] = field(factory=dict)
     """The engine's warnings, such as limits that it cannot enforce, for each task that has not started yet."""
     state: str = ""
-    """The path of a directory that is created before the first container and exists for as long as the node's state does."""
+    """The path of a marker directory that exists for as long as the node's state exists. The directory is created
+    before the first container.
+    """
     api_socket: str = ""
     """The path of the node's Docker API socket, which replaces the engine's socket in containers. See `api_socket.py`."""
 
@@ -137,10 +139,11 @@ class TaskContainer:
             )
 
     async def _create_from_shared_image(self, image: SharedImage, inherited_volumes: Mapping[str, str]) -> None:
-        """Create the container from an image that was received from another node, preferring the name that the user knows.
+        """Create the container from an image that was received from another node. Refer to the image by its
+        user-visible name if possible.
 
-        That name may be moved to a newer image at any time. If that happens, the container is created from the image ID
-        instead.
+        That name may be reassigned to a newer image at any time. If that happens, the container is created from the
+        image ID instead.
         """
         for name in (image.name, image.id):
             if await self._name_refers_to_image(name, image.id):
@@ -157,7 +160,9 @@ class TaskContainer:
         return found is not None and found["Id"] == image
 
     async def _attach_extra_networks(self) -> None:
-        """Attach the container to every network after the first, since older engines accept only one network at creation."""
+        """Attach the container to its remaining networks. Older engines accept only one network when a container is
+        created.
+        """
         found = await self.inspect() if self._networks[1:] else None
         if found is None or found["State"]["Status"] != CREATED_STATE:
             return
@@ -166,8 +171,9 @@ class TaskContainer:
                 await self._engine.call(methodcaller("connect_container_to_network", found["Id"], network))
 
     async def set_file_permissions(self) -> None:
-        """Set the owner and mode of the task's secrets and configs. If the engine remaps users, the IDs are translated
-        to host IDs. A file that specifies neither is world-readable.
+        """Set the owner and mode of the task's secrets and configs. If the engine uses user namespace remapping, the
+        user and group IDs are translated to host IDs. A file that specifies neither an owner nor a mode is
+        world-readable.
         """
         files = self._workload.spec.task.files
         first = (0, 0)
@@ -204,7 +210,9 @@ class TaskContainer:
                 ) from None
 
     async def _check_confinement(self, config: JsonObject, inherited: Collection[str]) -> None:
-        """Raise `ExecutorError` if the final configuration exceeds what the revision was granted."""
+        """Raise `ExecutorError` if the container's final configuration requires host privileges that were not granted
+        to the service revision.
+        """
         confinement, runtime = self._workload.spec.confinement, self._workload.spec.task.runtime
         if confinement is None:
             return

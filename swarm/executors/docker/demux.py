@@ -38,8 +38,8 @@ class _PartialLine:
     """The line's timestamp, or None until it has been fully received."""
     data: bytearray = field(factory=bytearray)
     piece: int = 0
-    """The number of bytes since the last timestamp. In the raw stream, this is the only way to find the boundaries of
-    the engine's pieces.
+    """The number of bytes received since the last timestamp. The engine stores a long line in 16 KiB pieces, and in the
+    raw stream this count is the only way to find where each piece ends.
     """
 
 
@@ -106,7 +106,9 @@ class Demultiplexer:
         yield from self._split_long_line(stream, line)
 
     def _parse_raw_stream(self, data: bytes, *, is_end: bool) -> Iterator[LogLine]:
-        """Parse the raw stream. A timestamp starts each line and each continuation piece of a long line."""
+        """Parse the raw stream of a container that has a terminal. Each line starts with a timestamp, and so does each
+        16 KiB piece of a long line.
+        """
         start = 0
         while start < len(data):
             line = self._partial_lines.setdefault(Stream.STDOUT, _PartialLine())
@@ -143,8 +145,8 @@ class Demultiplexer:
             del line.data[:LINE_FRAGMENT_BYTES_MAX]
 
     def _parse_timestamp_at(self, data: bytes, start: int) -> tuple[Instant, int]:
-        """Parse the timestamp at `start`. Return it and the offset of the text that follows, or 0 and `start` if there
-        is no timestamp.
+        """Parse the timestamp at offset `start`, and return (time, offset of the text that follows). Return (0,
+        `start`) if there is no timestamp.
         """
         found = _TIMESTAMP_PATTERN.match(data, start)
         if found is None:

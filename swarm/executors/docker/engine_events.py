@@ -30,8 +30,8 @@ RECONNECT_DELAY_MAX_S = 10.0
 RECONCILE_PERIOD_S = 60.0
 """Seconds between reconciliations. This bounds how long a lost event goes unnoticed while the stream appears healthy."""
 WATCHED_EVENT_ACTIONS = ("start", "die", "destroy", "health_status", "unpause")
-"""The container events to subscribe to. A pause sets the health status to "unhealthy" without a `health_status` event,
-so "unpause" is watched instead.
+"""The container events to subscribe to. Pausing a container sets its health status to "unhealthy" without emitting a
+`health_status` event, so the "unpause" event is watched to detect that change.
 """
 NOT_EXITED_STATES = frozenset({"running", "paused", "restarting", "created"})
 
@@ -101,7 +101,9 @@ class EngineEventWatcher:
                 await trio.sleep(backoff.delay_s)
 
     async def reconcile(self) -> None:
-        """Wake the waiters of containers whose exit or health change may not have been reported."""
+        """Wake the callers that are waiting for a container whose exit or health change may have been missed by the
+        event stream.
+        """
         self._notify_changed(await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}"))
 
     async def _reconcile_periodically(self) -> None:
@@ -131,8 +133,8 @@ class EngineEventWatcher:
                 trio.from_thread.run_sync(callback)
 
     def _iter_callbacks(self, stream: InterruptibleStream) -> Generator[Callable[[], None], None, None]:
-        """Yield the callbacks to run in the trio thread: first one that reconciles the container list, then one per
-        event. The list is requested after the stream has opened, so no change is missed.
+        """Yield the callbacks to run in the trio thread. The first callback reconciles the container list, and each
+        later callback handles one event. The list is requested after the stream has opened, so no change is missed.
         """
         label = f"{LABEL_NODE_ID}={self._node_id}"
         filters = {"type": ["container"], "label": [label], "event": list(WATCHED_EVENT_ACTIONS)}

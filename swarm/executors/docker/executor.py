@@ -71,8 +71,8 @@ from swarm.ports.system.guards import TaskProcessMarkers
 KIND = "docker"
 ENGINE_PLUGIN_TYPES = ("Volume", "Network", "Log", "Authorization")
 RESTART_CHECK_DELAY_S = 0.5
-"""Seconds to wait after a container starts before checking whether it was restarted externally. By then, the task's
-waiter has noticed the start, and has either resubscribed or reported the exit.
+"""Seconds to wait after a container starts before checking whether it was restarted externally. The delay gives the
+code that waits for the task time to notice the start, and then either resubscribe or report the exit.
 """
 
 log = logging.getLogger("swarm.docker")
@@ -153,8 +153,8 @@ class DockerExecutor(LeaseGuardMixin):
         return self._images.failed
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """Return `base` extended with the engine's version, labels, and plugins. Platform and resource values that
-        `base` lacks are taken from the engine.
+        """Return the node description `base` with the engine's version, labels, and plugins added. If `base` has no
+        platform or resource values, the engine's values are used.
         """
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         if self._gpus is None:
@@ -204,7 +204,9 @@ class DockerExecutor(LeaseGuardMixin):
         return frozenset(TaskId(container["Labels"][LABEL_TASK_ID]) for container in found)
 
     async def strays(self) -> tuple[StrayTask, ...]:
-        """Return the tasks of running containers that belong to other nodes that use, or once used, this engine."""
+        """Return the stray tasks on this engine. A stray task has a running container but belongs to another node that
+        uses, or once used, the same engine.
+        """
         found = await fetch_task_containers(self._engine, LABEL_NODE_ID)
         return tuple(
             parse_stray_task(one["Labels"])
@@ -213,8 +215,8 @@ class DockerExecutor(LeaseGuardMixin):
         )
 
     async def end_stray(self, task_id: TaskId) -> None:
-        """Stop the task's containers. The containers and their volumes are kept, because a successor inherits the
-        anonymous volumes.
+        """Stop a stray task's containers. The containers and their volumes are kept, because the replacement task
+        inherits the anonymous volumes.
         """
         for container in await fetch_task_containers(self._engine, f"{LABEL_TASK_ID}={task_id}"):
             with treat_refusals_as_temporary():
@@ -252,8 +254,8 @@ class DockerExecutor(LeaseGuardMixin):
         return await self._dns_clients.process_on(number)
 
     async def why_no_image(self, image: str) -> str:
-        """Return the reason why the image is unavailable, or an empty string. The registry is queried through the
-        engine, so its proxies and certificates apply.
+        """Return the reason why the image is unavailable, or an empty string if it is available. The registry is
+        queried through the engine, so the engine's proxy and certificate settings apply.
         """
         cluster, login = self._images.cluster, None
         if cluster is not None:

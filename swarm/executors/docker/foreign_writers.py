@@ -1,9 +1,9 @@
-"""Prevents a container from starting while a container of another system writes to the same data, since two databases
-on one volume corrupt it.
+"""Prevents a container from starting while a foreign container writes to the same data, since two databases on one
+volume would corrupt it.
 
-Other systems are Docker Swarm, Compose, `docker run`, and other clusters. A container that started while the service
-was already running here, such as a backup, is assumed to be intentional, so it does not block the service's next task
-either.
+A foreign container is one that was started by Docker Swarm, Compose, `docker run`, or another cluster. If a foreign
+container, such as a backup, started while the service was already running on this node, the sharing is assumed to be
+intentional. Such a container does not block the service's next task either.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ def ran_concurrently(last: ContainerInfo, other: ContainerInfo) -> bool:
 
 
 def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
-    """Return a description of a listed container (its name and the system that manages it) and the command that stops
-    the container.
+    """Return a description of a container from the engine's list, and the shell command that stops it. The description
+    gives the container's name and the system that manages it.
 
     Label values are shell-quoted in the command, because they may come from the image.
     """
@@ -84,7 +84,9 @@ def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
 async def check_no_foreign_writer(
     engine: Engine, workload: Workload, spec: ContainerSpec, container: str, cluster_id: str
 ) -> None:
-    """Raise `TemporaryError` if a container of another system writes to data that the task's container would also write to."""
+    """Raise `TemporaryError` if a container that this cluster does not manage is writing to data that the task's
+    container would also write to.
+    """
     if (
         not any(map(is_writable_data_mount, spec.mounts))
         or spec.labels.get(SHARED_DATA_LABEL, "false").lower() != "false"

@@ -19,14 +19,16 @@ from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.model.image import PINNED_IMAGE_HOST, to_familiar_name
 
 _INTERNAL_NAME_PATTERN = re.compile(rf"{re.escape(PINNED_IMAGE_HOST)}/|127\.0\.0\.1:[0-9]+/images[:@]|<none>")
-"""Matches the names that a node assigns for transfers, which say nothing about an image's owner or origin."""
+"""Matches the internal image names that a node assigns for transfers. These names do not indicate an image's owner or
+origin.
+"""
 _PODMAN_LOCAL_PREFIX = "localhost/"
 """Podman's prefix for the names of images that it has built."""
 
 
 async def check_image(engine: Engine, workload: Workload, image: str) -> None:
-    """Raise `ExecutorError` if the workload is confined and is not allowed to run `image`, the reference that is passed
-    to the engine.
+    """Raise `ExecutorError` if the workload is confined and is not allowed to run `image`. `image` is the image
+    reference as it is passed to the engine.
 
     If the engine does not have the image, the check passes and the caller must repeat it after the pull. Raises
     `TemporaryError` if the engine or the managers do not respond.
@@ -51,8 +53,8 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
 
 
 async def is_local_tag(engine: Engine, image: str) -> bool:
-    """Return True if `image` is the tag of an image that was built or loaded on this host. A pull would move the tag to
-    another image.
+    """Return True if `image` is the tag of an image that was built or loaded on this host. Pulling such a tag would
+    reassign it to a different image.
     """
     found = None if "@" in image else await engine.find("image", image)
     return found is not None and (not _list_registry_digests(found) or bool((found.get("Identity") or {}).get("Build")))
@@ -67,13 +69,15 @@ def _list_registry_digests(image_info: Mapping[str, Any]) -> list[str]:
 
 
 def _was_image_pulled(image_info: Mapping[str, Any]) -> bool:
-    """Return whether the engine's description proves that a registry has the image."""
+    """Return True if the image's inspect result proves that the image exists in a registry."""
     # The containerd image store gives every name a digest, which equals the ID, even if the image was built here.
     return any(not name.endswith(f"@{image_info['Id']}") for name in _list_registry_digests(image_info))
 
 
 async def _is_in_registry(engine: Engine, image_info: Mapping[str, Any]) -> bool:
-    """Ask the image's registry whether it has the digest. Only the containerd image store makes this necessary."""
+    """Return True if the image's registry has the image's digest. This query is needed only when the engine uses the
+    containerd image store.
+    """
     for name in _list_registry_digests(image_info)[:1]:
         try:
             await engine.call(methodcaller("inspect_distribution", name), failing_is_final=True, is_read=True)

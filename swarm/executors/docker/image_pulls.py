@@ -63,8 +63,8 @@ class ImagePuller:
         """The numbers of successful and failed pulls."""
 
     async def pull(self, image: str, registry_auth: str, nursery: trio.Nursery) -> SharedImage | None:
-        """Wait until the image is on this node. Return it if it came from another node, since it then has different
-        names; otherwise return None.
+        """Wait until the image is available on this node. If it was fetched from another node, return the
+        `SharedImage`, because such an image has different local names. Otherwise, return None.
 
         Raises `ExecutorError` with the registry's message if the pull fails.
         """
@@ -142,8 +142,8 @@ class ImagePuller:
 
 
 def _load_node_credentials(image: str) -> tuple[EngineAuthConfig, str]:
-    """Return this node's own credentials for an image's registry, and the reason if they cannot be read. Unreadable
-    credentials are not an error, since public images need none.
+    """Return (credentials, error) for an image's registry, using this node's own credentials. If they cannot be read,
+    the reason is returned instead of raised, because public images need no credentials.
     """
     try:
         return load_registry_credentials(image), ""
@@ -152,8 +152,8 @@ def _load_node_credentials(image: str) -> tuple[EngineAuthConfig, str]:
 
 
 def resolve_image_digest(image: str, registry_auth: str, env: Mapping[str, str]) -> str:
-    """Return `image` pinned to its current digest in the registry, queried through the engine that `docker` would use.
-    This call blocks.
+    """Return `image` pinned to its current digest in the registry. The registry is queried through the engine that the
+    `docker` command would use. This call blocks.
 
     Raises `RegistryTimeout` if the registry does not respond in time, and another `ExecutorError` if there is no engine
     or the registry does not have the image.
@@ -196,8 +196,8 @@ def find_pull_error(progress: Iterable[Any]) -> str:
 
 
 def is_auth_error(error: str) -> bool:
-    """Return True if credentials might fix this pull error. Most registries tell anonymous users that a private image
-    does not exist.
+    """Return True if credentials might fix this pull error. The error text can be misleading, because most registries
+    tell anonymous users that a private image does not exist.
     """
     return any(word in error.lower() for word in ("denied", "unauthorized", "no basic auth", "authentication required"))
 

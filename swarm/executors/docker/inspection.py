@@ -48,7 +48,9 @@ def get_custom_hostname(found: Mapping[str, Any]) -> str:
 
 
 def list_image_volumes(found: Mapping[str, Any], declared: Iterable[Mount]) -> tuple[str, ...]:
-    """Return the mount points of an inspected container's volumes that come from its image, not from `declared`."""
+    """Return the mount points of the volumes that an inspected container's image declares, excluding the mounts in
+    `declared`.
+    """
     targets = {PurePosixPath(mount.target) for mount in declared}
     volumes = [mount["Destination"] for mount in found.get("Mounts") or () if mount["Type"] == "volume"]
     return tuple(sorted(target for target in volumes if PurePosixPath(target) not in targets))
@@ -93,12 +95,14 @@ def is_unhealthy(found: dict[str, Any], *, is_starting: bool = False) -> bool:
 
 
 def is_marked_unhealthy(found: dict[str, Any]) -> bool:
-    """Return whether the engine's status is "unhealthy". While it is, further failed probes cause no event."""
+    """Return True if the engine reports the container's health status as "unhealthy". In that state, further failed
+    probes emit no event.
+    """
     return get_health_state(found).get("Status") == "unhealthy"
 
 
 def _failed_in_start_period(container_info: dict[str, Any]) -> bool:
-    """Return whether the oldest of the failed probes that exhausted the retries began within the start period."""
+    """Return True if the streak of failed probes that exhausted the retries began during the health check's start period."""
     check, retries = container_info["Config"].get("Healthcheck") or {}, get_health_retries(container_info)
     probes = (get_health_state(container_info).get("Log") or [])[-retries:]
     if not check.get("StartPeriod") or not probes:

@@ -32,19 +32,21 @@ class _SharedListing:
 
     found: ContainerList | None = None
     error: ExecutorError | None = None
-    """The error if the request failed. It is shared because a hung engine takes a minute to time out, which is too long
-    for each caller to wait in turn.
+    """The error, if the list request failed. All waiting callers share the error, because a hung engine takes a minute
+    to time out and each caller would otherwise wait that long in turn.
     """
 
 
 @define(eq=False)
 class _ServiceListings:
-    """The listing state of one service. It exists only while a caller is waiting."""
+    """The lock and the next shared request for listing one service's containers. The object exists only while a caller
+    is waiting.
+    """
 
     one_at_a_time: trio.Lock = field(factory=trio.Lock)
     next: _SharedListing = field(factory=_SharedListing)
-    """The listing that will be requested next. A caller that arrives after the request was sent waits for the following
-    one, since a container may have been created in between.
+    """The shared result of the next list request. A caller never joins a request that has already been sent, because a
+    container may have been created since then.
     """
 
 

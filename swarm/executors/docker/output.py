@@ -27,7 +27,9 @@ from swarm.moved import add_released_names
 from swarm.ports import threads
 
 READER_THREADS_MAX = 16
-"""The maximum number of threads that read existing output. These threads never wait for a consumer or a container."""
+"""The maximum number of threads that read a container's existing log output. These threads never block on a slow
+consumer or wait for new output.
+"""
 FOLLOWER_THREADS_MAX = 512
 """The maximum number of threads that wait for new output from running containers. Additional followers wait for a free
 thread.
@@ -35,17 +37,17 @@ thread.
 READ_AHEAD_LINES_MAX = 4096
 """The number of buffered lines at which reading pauses, which applies backpressure to the engine."""
 RESUME_TAIL_LINES = 4096
-"""The number of trailing lines to request again when resuming after the last returned line. If that is not enough, the
-engine has to search by time, which takes seconds in a large log.
+"""The number of trailing lines to request again when reading resumes. If the last line already returned is not among
+them, the engine has to search the log by time, which takes seconds in a large log.
 """
 RESUME_OVERLAP_S = 1e-6
-"""Seconds subtracted from `since` when resuming. This exceeds the precision that is lost in converting the engine's
-nanoseconds.
+"""Seconds subtracted from `since` when reading resumes. The margin is larger than the rounding error from converting
+the engine's nanosecond timestamps.
 """
 EXACT_TAIL_LINES_MAX = 10_000
-"""The largest `tail` that is counted in whole lines. The engine counts each 16 KiB piece as a line, so an exact tail
-must read extra pieces and buffer them until the line boundaries are known. A longer tail is returned as the engine
-counts it.
+"""The largest `tail` value for which the exact number of lines is returned. The engine splits long lines into 16 KiB
+pieces and counts each piece as a line, so an exact tail must read extra pieces and buffer them until the line
+boundaries are known. Larger values use the engine's count.
 """
 _LogLineBatches: TypeAlias = Generator[Iterable[LogLine], None, None]
 
@@ -199,7 +201,9 @@ class _ContainerLogSession:
             yield from self._read_unreturned_lines(follow=False)
 
     def _read_tail(self, options: LogOptions, count: int) -> list[LogLine]:
-        """Return the last `count` complete lines, requesting as many pieces as necessary."""
+        """Return the last `count` complete lines. The engine counts each 16 KiB piece of a long line separately, so
+        more than `count` entries may be requested.
+        """
         pieces = count + 1
         while True:
             demultiplexer = Demultiplexer(tty=self.tty)
@@ -268,7 +272,7 @@ class _LogCursor:
     def __init__(self) -> None:
         self.last_at = Instant(0.0)
         self._last_hash = 0
-        """The hash of the last line, which avoids keeping up to 64 KiB of data."""
+        """The hash of the last line. It is stored instead of the line itself, which may be up to 64 KiB long."""
 
     def track(self, lines: Iterable[LogLine]) -> Iterator[LogLine]:
         """Yield all lines, remembering the last one."""
@@ -277,8 +281,8 @@ class _LogCursor:
             yield line
 
     def make_resume_filter(self) -> Callable[[Iterable[LogLine]], Iterator[LogLine]]:
-        """Return a filter that drops every line up to and including the last one returned, for responses that start
-        earlier.
+        """Return a filter that drops the lines that were already returned. It is needed because a repeated log request
+        may overlap the previous one.
         """
         last_at, last = self.last_at, self._last_hash
         is_past_cursor = False
@@ -301,7 +305,9 @@ class ContainerOutput:
         self._start = start
         """An `async (LogBuffer) -> bool` function that starts reading. It returns False if there is nothing to read."""
         self._is_joined = is_joined
-        """Whether to join the lines that have accumulated into fewer items, since the engine sends each line separately."""
+        """Whether to combine buffered lines into fewer, multi-line `LogLine` objects. The engine sends each line
+        separately.
+        """
         self.pump: LogBuffer | None = None
         self._batch: deque[LogLine] = deque()
 

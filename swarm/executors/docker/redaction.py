@@ -26,7 +26,9 @@ from swarm.ports.storage import disk
 REDACTED = "***"
 _MOUNT_DATA_PATTERN = re.compile(r", data: ")
 _PASSWORD_KEY_PATTERN = re.compile(r"\bpass(?:word|wd)?2?=(?!\.\.\.(?:[, :]|$))", re.IGNORECASE)
-"""Matches the key of a password option, except in `password=...`, which this executor's own messages use."""
+"""Matches the key of a password option. It does not match the literal text `password=...`, which this executor's own
+messages contain.
+"""
 _ERRNO_TEXT_PATTERN = re.compile(r": [a-z][a-z /-]*\Z")
 """Matches the errno text at the end of the engine's message."""
 _CREDENTIAL_OPTION_PATTERN = re.compile(r"(?:^|,)\s*(?:pass(?:word|wd)?2?|user(?:name)?)=((?:[^,]|,,)*)", re.IGNORECASE)

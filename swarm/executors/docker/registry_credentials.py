@@ -89,8 +89,8 @@ def _read_auth_config_variable() -> Mapping[str, Any]:
 
 
 def _query_credential_helper(config: Mapping[str, Any], registry: str) -> EngineAuthConfig:
-    """Return the credentials from the registry's credential helper, or an empty dict if no helper is configured or it
-    has none.
+    """Return the credentials from the registry's credential helper. Return an empty dict if no helper is configured or
+    the helper has no credentials for the registry.
     """
     from docker import auth
     from docker.errors import DockerException

@@ -1,4 +1,4 @@
-"""Removes containers and the volumes that only they use, retrying until the engine no longer has the container."""
+"""Removes a container together with the volumes that no other container uses, retrying until the container is gone."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ REMOVE_RETRY_DELAY_S = 0.1
 
 @contextmanager
 def treat_refusals_as_temporary() -> Iterator[None]:
-    """Convert `EngineRefused` in the block to `TemporaryError`, so that the call is retried. The container may still be
-    running, and nothing else would clean it up.
+    """Convert an `EngineRefused` raised in the block to `TemporaryError`, so that the removal is retried. Without a
+    retry, nothing would clean up the container, which may still be running.
     """
     try:
         yield

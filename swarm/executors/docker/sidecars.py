@@ -1,4 +1,6 @@
-"""Finds the container whose network namespace a sidecar shares, and detects its exit, which takes the network down."""
+"""Finds the container whose network namespace a sidecar shares, and detects when that container exits, since the
+sidecar then loses its network.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,9 @@ class SidecarTarget:
         return f"{CONTAINER_MODE_PREFIX}{found['Id']}"
 
     async def wait_for_exit(self, container: Mapping[str, Any]) -> str:
-        """Wait until the container that provides the inspected sidecar's network has exited. Return the name of its task."""
+        """Wait until the container whose network the sidecar shares has exited, and return that container's task name.
+        `container` is the sidecar's inspect result.
+        """
         other = str(container["HostConfig"]["NetworkMode"]).removeprefix(CONTAINER_MODE_PREFIX)
         found = await self.engine.find("container", other)
         labels = {} if found is None else found["Config"].get("Labels") or {}

@@ -32,21 +32,25 @@ from swarm.model.ids import NodeId
 from swarm.ports.storage import disk
 
 LABEL_STACK_BRIDGE = "swarm.stack-bridge"
-"""The label that marks a stack bridge. Its value is the block that the subnet was allocated from, or empty if the
-engine chose the subnet.
+"""The label that marks a network as a stack bridge. Its value is the address block that the bridge's subnet was
+allocated from, or empty if the engine chose the subnet.
 """
 SUBNET_PREFIX_LENGTH = 22
-"""The prefix length of a stack bridge: 1,021 containers. A Linux bridge has at most 1,023 ports."""
+"""The prefix length of a stack bridge's subnet, which allows 1,021 containers. A Linux bridge has at most 1,023 ports."""
 INHERITED_BRIDGE_OPTIONS = (
     OPTION_MTU,
     "com.docker.network.bridge.enable_icc",
     "com.docker.network.bridge.enable_ip_masquerade",
     "com.docker.network.bridge.host_binding_ipv4",
 )
-"""Options that the engine's `--mtu`, `--icc`, `--ip-masq` and `--ip` set on the default bridge only."""
+"""The driver options that a stack bridge inherits from the default bridge. The engine's `--mtu`, `--icc`, `--ip-masq`
+and `--ip` flags set them on the default bridge only.
+"""
 DEVICE_NAME_LENGTH_MAX = 15
 CREATE_ATTEMPTS_MAX = 3
-"""The number of subnets to try before the engine chooses one. Another node may take a subnet first."""
+"""The number of subnets to try before letting the engine choose one. An attempt can fail because another node takes the
+subnet first.
+"""
 UNUSED_BRIDGE_SWEEP_PERIOD_S = 60.0
 
 log = logging.getLogger("swarm.docker")
@@ -118,8 +122,8 @@ class StackBridges:
                 await self.release(network["Name"])
 
     async def run_sweep_loop(self) -> None:
-        """Sweep periodically until canceled. A daemon may have crashed between removing a container and removing its
-        bridge.
+        """Remove unused stack bridges periodically until canceled. A bridge is left behind if a daemon crashes after
+        removing a container but before removing its bridge.
         """
         while True:
             await trio.sleep(UNUSED_BRIDGE_SWEEP_PERIOD_S)
@@ -199,7 +203,9 @@ def build_bridge_options(name: str, networks: Iterable[Mapping[str, Any]]) -> di
 
 
 def find_free_subnets(networks: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield (block, subnet) for each subnet of the stack bridges' blocks that overlaps none of the engine's networks."""
+    """Yield (address block, subnet) for each free subnet in the address blocks that the stack bridges use. A subnet is
+    free if it overlaps none of the engine's networks.
+    """
     blocks: set[str] = set()
     taken: list[str] = []
     for network in networks:

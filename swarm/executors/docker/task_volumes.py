@@ -90,11 +90,11 @@ def _create_volume(api: APIClient, mount: Mount) -> Mapping[str, Any]:
 
 
 def describe_option_mismatch(mount: Mount, found: Mapping[str, Any]) -> str:
-    """Return a message if an existing volume's options differ from the mount's, or an empty string otherwise. The
-    engine ignores such differences.
+    """Return an error message if an existing volume's options differ from the mount's, or an empty string otherwise.
+    The engine silently ignores such differences.
 
-    If the mount has no options, the volume may have been created manually with some, so it is a mismatch only if it has
-    the mount's labels.
+    If the mount specifies no options, the user may have created the volume manually with options of their own. In that
+    case, a mismatch is reported only if the volume has the mount's labels.
     """
     wanted, present = mount.driver_options, found.get("Options") or {}
     labels = found.get("Labels") or {}
@@ -131,13 +131,16 @@ async def find_inherited_volumes(
 
 
 def may_have_volumes(listed: Mapping[str, Any]) -> bool:
-    """Return True if a listed container may have volumes. Some engines omit mounts from listings."""
+    """Return True if a container from the engine's list may have volumes. Some engines omit mounts from the list, so
+    the answer is not always certain.
+    """
     mounts = listed.get("Mounts")
     return mounts is None or any(mount.get("Type") == "volume" for mount in mounts)
 
 
 def find_predecessor(listed: Collection[Mapping[str, Any]], workload: Workload) -> Mapping[str, Any] | None:
-    """Return the newest other container in the task's slot from among its service's containers, or None.
+    """Return the previous container in the task's slot, or None if there is none. This is the slot's newest container
+    in `listed`, other than the task's own.
 
     Running containers of other nodes are ignored, since a backup may be test-restored on the same engine as the
     original cluster.
@@ -166,8 +169,8 @@ def list_anonymous_volumes(found: Mapping[str, Any]) -> dict[str, str]:
 
 
 def add_inherited_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Collection[str]) -> JsonObject:
-    """Return a container configuration that mounts the predecessor's volumes wherever it would otherwise get new
-    anonymous volumes.
+    """Return the container configuration with the previous container's anonymous volumes (`left`) mounted in place of
+    new, empty ones.
     """
     host, labels = config["HostConfig"], config["Labels"]
     assert isinstance(host, dict) and isinstance(labels, dict), (

@@ -43,8 +43,8 @@ from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
 
 START_TIMEOUT_S = 30.0
-"""Seconds allowed between starting the shell and the exec of the command. This normally takes a few milliseconds, but
-can take seconds on an overloaded host.
+"""Seconds that the supervising shell has to execute the task's command after the shell starts. This normally takes a
+few milliseconds, but can take seconds on an overloaded host.
 """
 POLL_INTERVAL_MIN_S = 0.0005
 POLL_INTERVAL_MAX_S = 0.05
@@ -70,8 +70,8 @@ class ProcessController:
         self._spec = spec
         self._disk_state = remains
         self._prepare_launch = launch
-        """A function that resolves the launch parameters. It is called only to start the task, because adopting or
-        removing a task must not fail if its program is gone.
+        """A function that resolves the launch parameters. It is called only when starting the task, so that adopting or
+        removing a task still works if the task's executable no longer exists.
         """
         self._prepare_health_check = check
         """A function that prepares one run of the task's health check."""
@@ -82,7 +82,9 @@ class ProcessController:
         self._grace_s = STOP_GRACE_S if spec.stop_grace_s is None else max(0.0, spec.stop_grace_s)
 
     async def prepare(self) -> None:
-        """Locate the program, so that a mistake in the spec is reported before the start, and create the task's directory."""
+        """Locate the executable and create the task's directory. The lookup is done here so that a mistake in the spec
+        is reported before the task starts.
+        """
         await trio.lowlevel.checkpoint()
         if not self._disk_state.read_record().was_started:
             self._prepare_files(self._prepare_launch())
@@ -247,7 +249,9 @@ class ProcessController:
             grant_directory_access(self._workload, launch.account.group_id)
 
     async def _wait_for_exec(self) -> TaskRecord:
-        """Wait until the command is running, has failed to execute, or has lost its shell, and return the task's record."""
+        """Wait until the command is running, the command has failed to execute, or the supervising shell has exited.
+        Return the task's record.
+        """
         backoff = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S, factor=1.5)
         with trio.move_on_after(START_TIMEOUT_S):
             while True:

@@ -1,4 +1,4 @@
-"""Manages everything that exists of one process task on this host, given only its ID: its record, processes, and files.
+"""Manages a process task's record file, processes, and other files on this host, given only the task ID.
 
 The task's directory is the source of truth. An agent that was killed, or a node that lost its state, can therefore
 find, kill, and delete a task without knowing its spec.
@@ -27,9 +27,11 @@ from swarm.ports.system import cgroups, processes, task_usage
 from swarm.ports.system.processes import ProcessId, ProcessStat
 
 UNCATCHABLE_SIGNALS = (signal.SIGKILL, signal.SIGSTOP)
-"""The signals that a command cannot handle. If one of them is the stop signal, the task is killed immediately."""
+"""The signals that a process cannot catch. If a task's stop signal is one of these, the task is killed immediately."""
 SHELL_EXIT_TIMEOUT_S = 5.0
-"""Seconds that the shell is given to record the exit code after its command has been killed, before it is killed too."""
+"""Seconds that the supervising shell has to record the exit code after the command is killed. After that, the shell is
+killed too.
+"""
 REMOVE_ATTEMPTS_MAX = 20
 REMOVE_RETRY_DELAY_S = 0.05
 """Seconds between attempts to remove a cgroup, which stays busy briefly after its last process is killed."""
@@ -174,7 +176,7 @@ class TaskDiskState:
             raise TemporaryError(f"cannot delete {error.filename}: {error.strerror}") from None
 
     def _repair_record(self, shell: ProcessStat, child: ProcessStat | None) -> None:
-        """Rewrite the lines that a corrupt record has lost, so that the running shell can be tracked again."""
+        """Restore the missing lines of a corrupt task record, so that the running supervising shell can be tracked again."""
         # The leading newline terminates a torn last line.
         lines = [f"\nboot {self.boot}", f"shell {processes.read_stat_line(shell.id.pid)}"]
         if child is not None:
@@ -202,7 +204,9 @@ def _sample_usage(
 
 
 def _describe_killed_leftovers(count: int) -> str:
-    """Return a message that explains why a program that daemonizes appears to exit immediately."""
+    """Return a message about the `count` leftover processes that were killed when the task exited. It explains why a
+    program that daemonizes appears to exit immediately.
+    """
     what = (
         "a process that the command left in the background was"
         if count == 1

@@ -74,8 +74,9 @@ class ProcessExecutor(LeaseGuardMixin):
     ) -> None:
         """Create an executor. Tasks inherit PATH, locale, and time zone from `env`, the node's own environment.
 
-        `homes` are the parent cgroups to use: None for all that this host allows, or empty for none. For `open_files`,
-        see `ExecutorContext`. `room` checks the free capacity for new processes, and defaults to that of this host.
+        `homes` lists the parent cgroups for tasks. Pass None to use every parent cgroup that this host allows, or an
+        empty value to use no cgroups. For `open_files`, see `ExecutorContext`. `room` checks whether there is capacity
+        for new processes; by default, it checks this host.
         """
         super().__init__()
         self._directory = directory
@@ -94,8 +95,8 @@ class ProcessExecutor(LeaseGuardMixin):
         disk.make_directory(directory)
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """Return `base` extended with the limits that this node can enforce. Platform, CPU, and memory values that
-        `base` lacks are taken from this host.
+        """Return the node description `base` with the resource limits that this node can enforce added. If `base` has
+        no platform, CPU, or memory values, this host's values are used.
         """
         await trio.lowlevel.checkpoint()
         own = machine.describe_host()

@@ -23,7 +23,9 @@ from swarm.ports.system import processes
 DEFAULT_HEALTH_INTERVAL_S = 30.0
 DEFAULT_HEALTH_TIMEOUT_S = 30.0
 DEFAULT_RETRIES = 3
-"""The default number of retries. Like the default interval and timeout, it matches what engines use for containers."""
+"""The default number of health check retries. This value, the default interval and the default timeout match Docker's
+defaults for containers.
+"""
 DEFAULT_START_INTERVAL_S = 1.0
 """Seconds between checks until the first success, unless the regular interval is shorter. It is short so that a task is
 reported as started soon after it is ready.
@@ -52,7 +54,7 @@ def has_health_command(health: HealthCheck) -> bool:
 
 
 def resolve_health_timing(health: HealthCheck) -> HealthCheckTiming:
-    """Return the timing of a spec's health check, with defaults in place of zeros."""
+    """Return the timing parameters of a health check, using the default for each value that is 0 in the spec."""
     return HealthCheckTiming(
         health.interval_s or DEFAULT_HEALTH_INTERVAL_S,
         health.timeout_s or DEFAULT_HEALTH_TIMEOUT_S,
@@ -115,7 +117,7 @@ class HealthProbe:
 
 
 Watch = HealthProbe
-"""The released name of `HealthProbe`, kept as an alias."""
+"""An alias of `HealthProbe`, kept for compatibility with earlier releases."""
 
 
 add_released_names(__name__)

@@ -127,8 +127,8 @@ class ExecParameters:
 def prepare_exec(
     workload: Workload, spec: ProcessSpec, node_env: Mapping[str, str], scratch: str, command: Sequence[str]
 ) -> ExecParameters:
-    """Return the parameters for an exec process, which root starts in the task's cgroups with the task's user and
-    environment. Raises `ExecutorError` if that is not possible.
+    """Return the parameters for an exec process. The process is started by root, joins the task's cgroups, and runs
+    with the task's user and environment. Raises `ExecutorError` if the parameters cannot be determined.
     """
     account = _resolve_account(spec.user)
     env = _build_environment(workload, spec, node_env, account)
@@ -160,7 +160,9 @@ def parse_stop_signal(name: str) -> int:
 
 
 def format_generic_resource(resource: GenericResource) -> str:
-    """Return the value that a task receives for a generic resource: its items, or else the amount."""
+    """Return the value that a task receives for a generic resource: the names of the assigned items, or the amount if
+    the resource has no named items.
+    """
     return ",".join(resource.items) if resource.items else str(resource.amount)
 
 
@@ -230,8 +232,8 @@ def _validate_working_directory(directory: str) -> str:
 
 
 def _find_program(name: str, path: str, directory: str, *, is_other_user: bool) -> str:
-    """Return the absolute path of the program. Whether another user may execute it is only known once the exec is
-    attempted.
+    """Return the absolute path of the program. If the task runs as another user, a missing execute permission is
+    detected only when the program is executed.
     """
     usable = disk.is_file if is_other_user else disk.is_executable
     if "/" in name:
@@ -253,8 +255,9 @@ def _find_program(name: str, path: str, directory: str, *, is_other_user: bool) 
 
 
 def _wrap_with_env_program(command: tuple[str, ...], env: Mapping[str, str]) -> tuple[str, ...]:
-    """Return the command, prefixed with env(1) if any variable would not survive the shell. Shells drop names that are
-    not valid identifiers (`a.b`), and the supervising shell unsets its private names.
+    """Return the command, prefixed with env(1) if the shell would drop any of the environment variables. Shells drop
+    variables whose names are not valid identifiers, such as `a.b`, and the supervising shell unsets its own private
+    variables.
     """
     odd = [f"{name}={value}" for name, value in env.items() if not _is_shell_variable_name(name)]
     return (ENV_PROGRAM, *odd, *command) if odd else command

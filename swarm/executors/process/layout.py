@@ -41,7 +41,7 @@ class TaskLayout:
         return f"{self.directory}/{stream}.marks"
 
     def get_gap_path(self, stream: Stream) -> str:
-        """Return the path of the file that explains why the beginning of this stream is missing, if it is."""
+        """Return the path of the file that records why the beginning of this stream's output was lost, if any was."""
         return f"{self.directory}/{stream}.gap"
 
 

@@ -30,13 +30,17 @@ OUTPUT_BYTES_MAX = 16 << 20
 """The maximum disk usage of each output stream of a task. Beyond it, the older half is discarded."""
 OUTPUT_RETAINED_BYTES = 8 << 20
 HOLE_ALIGNMENT_BYTES = 64 << 10
-"""The alignment of holes, a multiple of any file system's block size. A partially cleared block would read as NUL bytes."""
+"""The alignment of the holes that are punched in a log file to free disk space. It is a multiple of any file system's
+block size, because a partially cleared block would read as NUL bytes.
+"""
 TIMESTAMP_STEP_S = 1e-6
-"""The minimum difference between two timestamps. No two marks of a stream have the same time, so all output with a
-given timestamp is already present when it is read.
+"""The minimum difference between two timestamps of a stream, in seconds. Timestamps are unique, so once a reader has
+seen a timestamp, no more output is added with that timestamp.
 """
 INTERLEAVED_SCAN_BYTES_MAX = 64 << 10
-"""The maximum amount of new output that is scanned for line ends when writes to the two streams were interleaved."""
+"""The maximum number of bytes of new output to scan for newlines when a task's writes to stdout and stderr were
+interleaved.
+"""
 GAP_ROTATED_MESSAGE = (
     f"older output was dropped: the last {OUTPUT_RETAINED_BYTES >> 20} to {OUTPUT_BYTES_MAX >> 20} MiB are kept"
 )
@@ -84,8 +88,8 @@ def mark_new_output(layout: TaskLayout, stream: Stream, known_size: int, *, is_w
 def mark_in_order(
     layout: TaskLayout, turns: Sequence[Stream], sizes: Mapping[Stream, FileUsage], *, is_all: bool
 ) -> Sequence[Stream]:
-    """Timestamp the output of both streams up to `sizes`, preserving the order of the writes. Return the writes that
-    remain unmarked.
+    """Timestamp the output of stdout and stderr up to the file sizes in `sizes`, preserving the order of the writes.
+    Return the writes that still have no timestamp.
 
     `turns` lists the stream of each write in order, and each write gets a later timestamp than the one before. `is_all`
     is False if `turns` includes writes that were made after the sizes were read; marking then stops at the first of
@@ -131,7 +135,7 @@ def _find_write_ends(path: str, start: int, end: int, write_count: int) -> deque
 
 
 def read_last_mark(layout: TaskLayout, stream: Stream) -> TimeMark:
-    """Return the stream's newest `TimeMark`, or a mark at offset 0 if there is none."""
+    """Return the stream's newest `TimeMark`. If the stream has no marks yet, return a mark at offset 0."""
     facts = disk.stat_file(layout.get_marks_path(stream))
     whole = facts.size_bytes // TIME_MARK_BYTES * TIME_MARK_BYTES if facts is not None else 0
     found = (
@@ -143,7 +147,7 @@ def read_last_mark(layout: TaskLayout, stream: Stream) -> TimeMark:
 
 
 def read_gap_reason(layout: TaskLayout, stream: Stream) -> str:
-    """Return the reason why the beginning of a truncated log file is missing, or an empty string if it is not."""
+    """Return the reason why the beginning of a truncated log file is missing, or an empty string if nothing is missing."""
     try:
         return disk.read_bytes(layout.get_gap_path(stream)).decode()
     except FileNotFoundError:

@@ -34,11 +34,13 @@ TRUNCATED_LINE_SKIP_BYTES_MAX = 1 << 20
 FOLLOW_POLL_INTERVAL_S = 0.1
 """Seconds between checks for new output. The file is polled only while a reader is following it."""
 ITEMS_PER_TRIO_CHECKPOINT = 64
-"""The number of items to return before yielding to the event loop."""
+"""The number of `LogLine` objects to return before yielding to the event loop."""
 
 
 class OutputReader:
-    """Reads one output stream of a task incrementally. Each item has a single timestamp and may hold several lines."""
+    """Reads a task's stdout or stderr incrementally. Each returned `LogLine` has a single timestamp and may hold
+    several lines.
+    """
 
     def __init__(self, layout: TaskLayout, stream: Stream, options: LogOptions, *, is_witnessed: bool) -> None:
         self._layout = layout
@@ -50,8 +52,8 @@ class OutputReader:
         self._skipped_bytes = 0
         """The number of bytes skipped so far in a line whose beginning was discarded, or 0 if no line is being skipped."""
         self._marked_offset = mark_new_output(layout, stream, 0, is_witnessed=is_witnessed)
-        """The offset up to which the output has timestamps. Nothing beyond it is read, so a line always keeps the
-        timestamp with which it was first returned, and readers can resume from it.
+        """The file offset up to which the output has timestamps. Output beyond this offset is not read yet. A line's
+        timestamp therefore never changes after the line is returned, and readers can use the timestamp to resume.
         """
         self._gap = ""
         with suppress(FileNotFoundError):
@@ -133,8 +135,8 @@ class OutputReader:
 
     # --- start position ---------------------------------------------------------------------------------------------
     def _seek_to_start(self, options: LogOptions) -> None:
-        """Seek to the latest start position that `options` allow, as far as it can be determined without reading the
-        whole file.
+        """Skip ahead in the log file, past output that `options` exclude. Skip only as far as can be determined without
+        reading the whole file.
         """
         if options.since is not None:
             self._position = self._find_line_start(self._load_timeline().find_offset_before(options.since), 1)
@@ -144,8 +146,8 @@ class OutputReader:
             self._gap = read_gap_reason(self._layout, self._stream)
 
     def _find_line_start(self, end: int, newlines: int) -> int:
-        """Return the offset just after the `newlines`-th newline before `end`, counting backward, or 0 if there are
-        fewer newlines.
+        """Search backward from offset `end` for `newlines` newline characters, and return the offset just after the
+        last one found. Return 0 if there are not that many.
         """
         while end > 0:
             start = max(0, end - READ_CHUNK_BYTES)
@@ -187,8 +189,8 @@ class ProcessOutput:
         has_ended: Callable[[], bool],
         sees_more: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create the iterator. `sees_more` records the order of the writes so far, and returns True if the order of the
-        remaining ones will be recorded too.
+        """Create the iterator. The callback `sees_more` timestamps the task's writes so far, in the order in which they
+        occurred. It returns True if some writes are still pending and will be timestamped later.
         """
         self._flush_and_check_pending = sees_more
         self._has_pending_writes = sees_more()

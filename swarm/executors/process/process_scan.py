@@ -20,8 +20,8 @@ from swarm.ports.system.processes import ProcessStat
 
 EXEC_POLL_ATTEMPTS_MAX = 200
 EXEC_POLL_INTERVAL_S = 0.001
-"""Seconds between checks of a process that is in the middle of an exec. Its environment is empty for about ten
-microseconds, or longer on an overloaded host.
+"""Seconds between attempts to read the environment of a process that is in the middle of an exec. During an exec, the
+environment appears empty for about ten microseconds, or longer on an overloaded host.
 """
 _TASK_ID_PREFIX = f"{TASK_ID_VARIABLE}=".encode()
 
@@ -102,8 +102,8 @@ def _parse_task_id(environment: bytes) -> str:
 
 
 def _read_environment(process: ProcessStat) -> bytes:
-    """Return a process's environment. If the process is in the middle of an exec, wait for it to finish, since it could
-    otherwise be missed as part of a task.
+    """Return a process's environment. If the process is in the middle of an exec, wait for the exec to finish.
+    Otherwise the environment would appear empty, and the process might not be recognized as part of its task.
     """
     pid = process.id.pid
     if (found := processes.read_environment(pid)) or process.is_kernel:

@@ -45,26 +45,26 @@ class TaskRecord:
     stop_signal: int = signal.SIGTERM
     stop_grace_s: float = STOP_GRACE_S
     memory_bytes: int = 0
-    """The memory limit if the node has to enforce it without a cgroup, otherwise 0."""
+    """The memory limit in bytes if the node has to enforce it without a cgroup, otherwise 0."""
     has_exceeded: bool = False
     was_halted: bool = False
     """True if the task was stopped because its node shut down, so its exit code does not indicate whether it succeeded."""
 
     @property
     def was_started(self) -> bool:
-        """True if a shell was ever started for the task. A second one is never started."""
+        """True if a supervising shell was ever started for the task. A task's shell is started at most once."""
         return self.shell is not None or self.exit_code is not None
 
     @property
     def has_shell_identity(self) -> bool:
-        """True if the record identifies the shell and the boot in which it was started. Otherwise, no shell was started
-        or the record is corrupt.
+        """True if the record identifies the supervising shell and the system boot during which it was started. False if
+        no shell was started or the record is corrupt.
         """
         return bool(self.boot) and self.shell is not None
 
     def get_shell_for_boot(self, boot: str) -> ProcessId | None:
-        """Return the shell if it was started during `boot`, or None. Only then can it still be running and its PID be
-        valid.
+        """Return the supervising shell if it was started during the system boot with ID `boot`, otherwise None. A shell
+        from an earlier boot cannot still be running, and its PID is no longer valid.
         """
         return self.shell if self.boot == boot else None
 

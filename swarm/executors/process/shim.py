@@ -130,8 +130,8 @@ def is_supervisor(command_line: bytes) -> bool:
 
 
 def is_before_exec(command_line: bytes) -> bool:
-    """Return True if a child's NUL-separated command line is still that of the shell or the user switch, meaning that
-    the command has not been executed yet.
+    """Return True if a child process has not executed the task's command yet. In that case, its NUL-separated command
+    line is still that of the supervising shell or of the helper that switches users.
     """
     return SUPERVISOR_SCRIPT.encode() in command_line or SWITCH_USER_SCRIPT.encode() in command_line
 

@@ -1,4 +1,4 @@
-"""Finds and kills all processes of a task, including descendants, and no others.
+"""Finds and kills all processes of a task, including their descendants, without affecting unrelated processes.
 
 If the task has a cgroup, the cgroup contains them all. Otherwise, a process belongs to the task if it is in the session
 of the task's shell, carries the task's process tag (`process_tag.py`), or has the task's ID in its environment. A PID
@@ -52,8 +52,8 @@ class TaskProcesses:
         ]
 
     async def kill(self) -> int:
-        """Kill the task's processes, including any that they fork in the meantime, but not the shell. Return how many
-        there were initially.
+        """Kill the task's processes, including any that are forked in the meantime, but not the supervising shell.
+        Return the number of processes that were found initially.
 
         Raises `TemporaryError` if a process does not exit, as in uninterruptible disk I/O, or if this node lacks
         permission to kill it.

@@ -20,11 +20,13 @@ from swarm.moved import add_released_names
 _MARK_STRUCT = struct.Struct("<Qd")
 TIME_MARK_BYTES = _MARK_STRUCT.size
 TIME_MARKS_MAX = 32_768
-"""The maximum number of time marks per stream (512 KiB). Beyond that, the older half of the marks is thinned by half,
-so older timestamps become less precise.
+"""The maximum number of time marks per stream (512 KiB in total). When the limit is exceeded, half of the marks in the
+older half are dropped, so older timestamps become less precise.
 """
 MARK_SPACING_MIN_S = 0.5
-"""The minimum number of seconds between the marks that the node creates on its own."""
+"""The minimum number of seconds between the time marks that the node writes periodically, as opposed to those that a
+log reader triggers.
+"""
 
 
 @frozen
@@ -60,8 +62,8 @@ def decode_marks_from(data: bytes, offset: int) -> list[TimeMark]:
 
 
 def thin_marks(marks: Sequence[TimeMark], first_offset: int) -> list[TimeMark]:
-    """Return at most half (rounded up) of the marks that still apply to a file that starts at `first_offset`. The last
-    mark is always kept.
+    """Reduce the number of time marks for a log file whose data starts at `first_offset`. Of the marks that still
+    apply, at most half (rounded up) are returned. The last mark is always kept.
 
     Closely spaced marks, which are created by readers that follow the output, are dropped first. If that is not enough,
     every second mark is dropped.
@@ -88,8 +90,8 @@ class OutputTimeline:
         return self.find_span(end)[0]
 
     def find_span(self, end: int) -> tuple[Instant, int | None]:
-        """Return the time by which the byte before offset `end` had been written, and the offset up to which that time
-        applies (None for the end of the file).
+        """Return the timestamp of the byte before offset `end`, and the offset up to which the output has that same
+        timestamp. The offset is None if the timestamp applies to the rest of the file.
         """
         index = bisect_left(self._offsets, end)
         return (self._marks[index].at, self._offsets[index]) if index < len(self._marks) else (self._written_at, None)

@@ -18,13 +18,15 @@ from swarm.ports.storage.disk import FileUsage
 from swarm.ports.system.file_watch import FileWatch
 
 RECORD_INTERVAL_MIN_S = 0.005
-"""The minimum number of seconds between recordings. Writes within that interval can be separated only at line boundaries."""
+"""The minimum number of seconds between two passes that record the write order. Writes within one interval can be told
+apart only at line boundaries.
+"""
 PENDING_WRITES_MAX = 4096
-"""The maximum number of writes without a timestamp that are tracked for a task that writes no complete lines. Beyond
-that, the order of the writes is discarded.
+"""The maximum number of writes per task that may be waiting for a timestamp. Such writes accumulate if a task writes no
+complete lines. Beyond this limit, their order is discarded.
 """
 RECORDING_DUTY_CYCLE_MAX = 0.1
-"""The maximum fraction of time that is spent on recording."""
+"""The maximum fraction of time that the node spends recording the order of writes to stdout and stderr."""
 
 
 class WriteOrderWatcher:
@@ -38,7 +40,9 @@ class WriteOrderWatcher:
         self._files: dict[int, tuple[TaskLayout, Stream]] = {}
         self._watch_descriptors: dict[TaskLayout, list[int]] = {}
         self._pending_writes: dict[TaskLayout, list[Stream]] = {}
-        """The streams of each task's unmarked writes, in order."""
+        """For each task, the writes that have no timestamp yet, in order. Each write is represented by the stream that
+        it went to.
+        """
 
     def start_watching(self, layout: TaskLayout) -> None:
         """Start watching a task's log files, which must already exist."""

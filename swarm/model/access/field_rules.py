@@ -30,13 +30,15 @@ class AccessContext:
     """The service that the field is part of."""
     is_attachable: Callable[[str], bool] = lambda network: False
     is_port_taken: Callable[[Port], bool] = lambda port: False
-    """Whether the cluster, or a service of another stack, uses the published port."""
+    """A function that returns True if a published port is already used by the cluster or by a service of another stack."""
     is_pool_subnet: Callable[[str], bool] = lambda subnet: False
-    """Whether the cluster could have assigned this subnet itself."""
+    """A function that returns True if the cluster could have allocated the given subnet automatically."""
 
     @cached_property
     def labels_digest(self) -> bytes:
-        """A digest of the service's labels, so that each of its mounts can refer to them at constant cost."""
+        """A digest of the service's labels. Each mount's requirement includes the digest instead of the labels, which
+        keeps the cost per mount constant.
+        """
         labels = {} if self.service is None else self.service.labels
         return hashlib.sha256(json.dumps(sorted(labels.items())).encode()).digest()
 
@@ -74,7 +76,9 @@ def allow_fields(names: str) -> dict[str, FieldRule]:
 
 
 def make_classifying_rule(option: str, classify: Callable[[Any], Privilege | None]) -> FieldRule:
-    """Return a rule that calls `classify` on the value, on each item of a tuple, or on each key of a mapping."""
+    """Return a field rule that calls `classify` to find the privilege that the field's value needs. For a tuple, each
+    item is classified, and for a mapping, each key.
+    """
 
     def check(owner: Any, value: Any, context: AccessContext) -> Iterator[Requirement]:
         for item in value if isinstance(value, tuple | dict) else (value,):
@@ -87,7 +91,7 @@ def make_classifying_rule(option: str, classify: Callable[[Any], Privilege | Non
 
 
 def allow_values(option: str, is_allowed: Callable[[Any], bool], privilege: Privilege) -> FieldRule:
-    """Return a rule under which values that `is_allowed` rejects need `privilege`."""
+    """Return a field rule that requires `privilege` for any value for which `is_allowed` returns False."""
     return make_classifying_rule(option, lambda item: None if is_allowed(item) else privilege)
 
 
@@ -97,7 +101,9 @@ def require_privilege(option: str, privilege: Privilege) -> FieldRule:
 
 
 def require_own_names(option: str, object_kind: str) -> FieldRule:
-    """Return a rule that requires ownership of a name, a tuple of names, or the names in a mapping's values."""
+    """Return a field rule that requires the user to own each object that the field names. The field may hold one name,
+    a tuple of names, or a mapping whose values are names.
+    """
 
     def check(owner: Any, value: Any, context: AccessContext) -> Iterator[Requirement]:
         names = value.values() if isinstance(value, dict) else value if isinstance(value, tuple) else (value,)
@@ -120,7 +126,9 @@ class AllowList:
         """The name, default and rule of each restricted field, cached by class."""
 
     def find_requirements(self, value: object, context: AccessContext) -> Iterator[Requirement]:
-        """Yield the privileges and name ownerships that an object and all objects nested in it require."""
+        """Yield the requirements of `value` and of all objects nested in it. Each requirement is either a privilege or
+        the ownership of a named object.
+        """
         for name, default, rule in self._get_checked_fields(type(value)):
             found = getattr(value, name)
             if found is default or found == default:

@@ -1,4 +1,6 @@
-"""Defines the host privileges that a spec can require, and the requirement that a single field imposes."""
+"""Defines the host privileges that a spec can require, and `Requirement`, which records the privilege or ownership that
+one field needs.
+"""
 
 from __future__ import annotations
 
@@ -16,24 +18,26 @@ class Privilege(StrEnum):
     HOST_NAMESPACES = "host-namespaces"
     DEVICES = "devices"
     BINDS = "binds"
-    """Access to the node's files: bind mounts, and volumes whose driver or options can act as one."""
+    """Access to the node's files, through bind mounts or through volumes whose driver or options can act as a bind mount."""
     PROCESSES = "processes"
     """Permission to run tasks that are not containers."""
     GPUS = "gpus"
     STORAGE = "storage"
-    """Storage outside the cluster that trusts the node, such as NFS, a volume plugin or a secret driver."""
+    """Access to external storage that trusts the node, such as NFS, a volume plugin or a secret driver."""
     LOG_DRIVERS = "log-drivers"
     """Log drivers that make the engine connect to a socket or a server."""
     PORTS = "ports"
-    """Published ports that the nodes need themselves, or that another stack uses."""
+    """Permission to publish ports that the nodes themselves need or that another stack uses."""
     NODE_NETWORK = "node-network"
-    """Changes to the nodes' routes, and requests that the node sends to an address of the user's choice."""
+    """Permission to change the nodes' routes, or to make a node send requests to an address that the user chooses."""
     KERNEL_SETTINGS = "kernel-settings"
     """Sysctls outside the safe set, raw sockets, and priority over other tasks."""
     FOREIGN_VOLUMES = "foreign-volumes"
-    """Access to other stacks' volumes. No field requires this or `CHOSEN_IMAGE`; a confinement records them for the node."""
+    """Access to other stacks' volumes. No spec field requires this privilege or `CHOSEN_IMAGE`. Both are only recorded
+    in a revision's `Confinement`, which the node checks.
+    """
     CHOSEN_IMAGE = "chosen-image"
-    """The image was chosen by an admin, so it may be a local image of another stack."""
+    """Permission to run an image that an admin chose, even if it is a local image of another stack."""
 
 
 ROOT_EQUIVALENT_PRIVILEGES = frozenset(
@@ -58,7 +62,9 @@ class Requirement:
     name: str = ""
     """The name that must belong to the user's stacks, if `privilege` is None."""
     detail: Hashable = ()
-    """Any other values that an admin's grant is tied to. `text` cannot be used for this, because it may be truncated."""
+    """Additional values that must also match for an admin's grant to cover this requirement. `text` cannot serve this
+    purpose, because it may be truncated.
+    """
     is_writable: bool = False
 
     @property

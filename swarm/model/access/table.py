@@ -73,7 +73,9 @@ _SERVICE_NAME_PLACEHOLDER_PATTERN = re.compile(r"\A\{\{ *\.Service\.Name *\}\}")
 
 
 def _check_labels(owner: object, labels: Mapping[str, str], context: AccessContext) -> Iterator[Requirement]:
-    """Check the stack label, which decides what `stack deploy --prune` and `stack rm` remove."""
+    """Require ownership of the stack that the stack label names, because that label decides what `stack deploy --prune`
+    and `stack rm` remove.
+    """
     if stack := labels.get(STACK_LABEL):
         yield require_ownership(f"the label {STACK_LABEL}", "stack", stack)
 
@@ -108,7 +110,9 @@ def _check_logging(task: TaskSpec, driver: LogDriver, context: AccessContext) ->
 
 
 def _check_autoscale_metric(metric: ScaleMetric, source: str, context: AccessContext) -> Iterator[Requirement]:
-    """Check an autoscaling URL. The node requests it, and can reach addresses that a container cannot."""
+    """Require a privilege for an autoscaling URL that points outside the task. The node sends the request, and it can
+    reach addresses that a container cannot.
+    """
     try:
         is_remote = metric.measure is MetricKind.URL and metric.is_service_wide
     except ValueError:
@@ -120,7 +124,9 @@ def _check_autoscale_metric(metric: ScaleMetric, source: str, context: AccessCon
 
 
 def _check_generic_resource(resource: GenericResource, kind: str, context: AccessContext) -> Iterator[Requirement]:
-    """Check a generic resource. NVIDIA's runtime gives a container the GPUs that its DOCKER_RESOURCE_ variables name."""
+    """Require the GPU privilege for a generic resource whose kind contains "gpu". NVIDIA's runtime gives a container
+    the GPUs that are listed in its `DOCKER_RESOURCE_*` variables.
+    """
     if "gpu" in kind.lower():
         yield Requirement(
             "--generic-resource", f"--generic-resource {truncate_input(kind)}", Privilege.GPUS, detail=resource
@@ -149,7 +155,9 @@ def _check_mount_type(mount: Mount, kind: MountType, context: AccessContext) -> 
 
 
 def _check_mount_source(mount: Mount, source: str, context: AccessContext) -> Iterator[Requirement]:
-    """Check a mount's source. Placeholders are harmless after the stack's prefix, which decides ownership."""
+    """Require ownership of the volume that a mount refers to. Ownership depends only on the stack prefix of the name,
+    so placeholders after the prefix are harmless.
+    """
     if mount.type in (MountType.VOLUME, MountType.CLUSTER):
         name = parse_volume_group(source) or source
         if (service := context.service) is not None and "{{" in name:
@@ -172,7 +180,9 @@ def _check_volume_options(mount: Mount, value: object, context: AccessContext) -
 
 
 def _check_mount_options(mount: Mount, options: tuple[str, ...], context: AccessContext) -> Iterator[Requirement]:
-    """Check a mount's options. The engine receives tmpfs options as text, and all other options as JSON fields."""
+    """Require a privilege for each unsafe tmpfs option. Only tmpfs options are checked, because the engine receives
+    them as text and all other options as JSON fields.
+    """
     for option in options if mount.type is MountType.TMPFS else ():
         if not values.is_safe_tmpfs_option(option):
             privilege = Privilege.BINDS if "," in option else Privilege.KERNEL_SETTINGS
@@ -185,7 +195,9 @@ def _make_mount_requirement(mount: Mount, text: str, privilege: Privilege, conte
 
 
 def _build_mount_identity(mount: Mount, context: AccessContext) -> Hashable:
-    """Return everything that decides which data a mount exposes, including labels that its placeholders read."""
+    """Return a hashable key of all settings that determine which data a mount exposes. This includes the service labels
+    that the mount's placeholders refer to.
+    """
     reads_labels = any("Labels" in text for text in (mount.source, *mount.driver_options.values()))
     labels = context.labels_digest if reads_labels else b""
     options = frozenset(mount.driver_options.items())

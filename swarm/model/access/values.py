@@ -48,7 +48,9 @@ ports are allowed.
 ALLOWED_CSI_OPTIONS = frozenset(
     {"type", "iops", "throughput", "encrypted", "skuname", "fstype", "csi.storage.k8s.io/fstype"}
 )
-"""The CSI options, in lower case, that only choose a class of disk. Others may name a server or existing data."""
+"""The CSI volume options that need no privilege, in lower case. They only select a class of disk, whereas other options
+may name a server or existing data.
+"""
 CSI_FILE_SYSTEMS = frozenset({"ext3", "ext4", "xfs", "btrfs"})
 
 _GENERIC_MOUNT_OPTION = (
@@ -77,7 +79,9 @@ def classify_runtime(name: str) -> Privilege | None:
 
 
 def is_local_logging(driver: str, options: Mapping[str, str]) -> bool:
-    """Return whether a log configuration only writes the engine's own files. An empty driver is the engine's default."""
+    """Return True if a log configuration makes the engine write only to its own log files. An empty `driver` means the
+    engine's default driver.
+    """
     return (not driver or driver in ALLOWED_LOG_DRIVERS) and options.keys() <= ALLOWED_LOG_OPTIONS
 
 
@@ -87,5 +91,5 @@ def is_safe_tmpfs_option(option: str) -> bool:
 
 
 def is_safe_disk_option(option: str) -> bool:
-    """Return whether an option only tunes the mount of a CSI volume."""
+    """Return True if a mount option for a CSI volume is safe because it only tunes how the volume is mounted."""
     return _DISK_OPTION_PATTERN.fullmatch(option) is not None

@@ -91,7 +91,8 @@ def split_by_family(subnets: Iterable[str]) -> tuple[str, str]:
 
 
 def find_free_subnet(cluster_id: ClusterId, network_number: int, used_subnets: Iterable[str]) -> str | None:
-    """Return the subnet for the network with this number, or the next free one if it overlaps `used_subnets`, or None.
+    """Return the IPv6 subnet for the network with this number. If that subnet overlaps `used_subnets`, return the next
+    free subnet, or None if there is none.
 
     All networks of a cluster share a prefix with a random global ID (RFC 4193, section 3.2). The ID is derived from the
     cluster's ID, so two clusters are very unlikely to have the same addresses.

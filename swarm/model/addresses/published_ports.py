@@ -33,7 +33,9 @@ MESH_MTU = 1370
 MARK_KIND_MASK = 0xFF0000
 """The bits of a packet mark that identify its purpose. The lower bits hold a number."""
 BACKEND_MARK_BASE = 0x420000
-"""The base mark of the first packet of a flow to a service. The index of the selected task is added to it."""
+"""The base packet mark for the first packet of a connection to a service. The packet's mark is this base plus the index
+of the selected task.
+"""
 REPLY_MARK_BASE = 0x430000
 """The base packet mark of reply packets.
 
@@ -59,11 +61,15 @@ MESH_PLUGIN = ("Network", "mesh")
 TUNNEL_PLUGIN = ("Network", "wireguard")
 """The plugin entry that a node reports if it can encrypt its traffic to other nodes."""
 SLOW_TUNNEL_PLUGIN = ("Network", "wireguard-go")
-"""The plugin entry of a node that encrypts with `wireguard-go` instead of the kernel, losing most of its throughput."""
+"""The plugin entry that a node reports if it encrypts with the userspace `wireguard-go` instead of kernel WireGuard,
+which greatly reduces throughput.
+"""
 
 
 def has_mesh_address(node_number: NodeNumber) -> bool:
-    """Return True if the node has routing mesh addresses. A new node has no number yet, and a number may be out of range."""
+    """Return True if the node with this number has routing mesh addresses. Return False if the node has no number yet
+    or its number is out of range.
+    """
     return 0 < node_number <= MESH_NODE_NUMBER_MAX
 
 
@@ -93,5 +99,7 @@ def get_reply_mark(node: NodeNumber) -> int:
 
 
 def get_tunnel_address(node: NodeNumber, generation: int) -> str:
-    """Return the node's tunnel address for a key generation. Consecutive generations differ, so both keys can be in use."""
+    """Return the node's tunnel address for a key generation. Consecutive generations have different addresses, so the
+    old and the new key can be in use at the same time.
+    """
     return str(MESH_SUBNET[_TUNNEL_OCTETS[generation % 2] * 256 + node])

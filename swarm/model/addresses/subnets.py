@@ -28,10 +28,13 @@ from swarm.model.specs import Labels
 DEFAULT_ADDRESS_POOLS: tuple[str, ...] = ("10.64.0.0/10", "10.192.0.0/10")
 """The address pools for automatically assigned subnets. The second pool is used once the first is full."""
 LARGE_SUBNETS_MAX = 16
-"""The number of networks that get a subnet of `LARGE_SUBNET_PREFIX_LENGTH`, which holds 255 nodes with 253 containers each."""
+"""The number of networks that get a large subnet (`LARGE_SUBNET_PREFIX_LENGTH`). A large subnet holds 255 nodes with
+253 containers each.
+"""
 LARGE_SUBNET_PREFIX_LENGTH = 16
 SMALL_SUBNET_PREFIX_LENGTH = 22
-"""The prefix length of later networks, unless the cluster is too large for it.
+"""The prefix length of the networks that are created after the first `LARGE_SUBNETS_MAX`, unless the cluster has too
+many nodes for such a subnet.
 
 Such a subnet holds 15 nodes with 61 containers each, 31 nodes with 29, or 63 nodes with 13.
 """
@@ -43,7 +46,8 @@ CUSTOM_POOL_PREFIX = 24
 NODE_RANGE_PREFIX = 24
 """The default prefix length of a node's range."""
 EVEN_SPLIT_PREFIX_MIN = 23
-"""The prefix length from which a subnet's host bits are split evenly between nodes and containers.
+"""The shortest prefix length at which a subnet's host bits are split evenly between the node number and the container
+number.
 
 In such a small subnet, ranges of 256 addresses would leave space for at most one node.
 """
@@ -61,8 +65,8 @@ STACK_BRIDGE_PREFIX = "swarm-s"
 VXLAN_PORT = 4789
 """The UDP port that IANA assigned to VXLAN. Nodes must accept each other's packets on it."""
 MTU_MIN, MTU_MAX = 576, 65_535 - 70
-"""The MTU limits: the size that every IPv4 host must accept (RFC 791, section 3.1), and the largest packet minus tunnel
-headers.
+"""The minimum and maximum MTU. The minimum is the size that every IPv4 host must accept (RFC 791, section 3.1). The
+maximum is the largest IP packet minus the tunnel headers.
 """
 
 RESOLVERS_MAX = 3
@@ -138,7 +142,9 @@ def format_bridge_name(network_number: int) -> str:
 
 
 def compute_node_network(network: Network, node: NodeNumber) -> NodeNetwork | None:
-    """Return the node's range and settings on the network, or None if the node has no number or the subnet is too small."""
+    """Return the node's address range and settings on the network. Return None if the node has no number, or if the
+    subnet is too small to include a range for it.
+    """
     if not 0 < node <= compute_node_number_max(network):
         return None
     prefix = _get_range_prefix(network)
@@ -162,7 +168,9 @@ def compute_node_network(network: Network, node: NodeNumber) -> NodeNetwork | No
 
 
 def get_default_range_prefix(subnet: str) -> int:
-    """Return the prefix length of each node's range, for a network that does not store one."""
+    """Return the default prefix length of each node's address range in the subnet. It applies to networks that do not
+    store an explicit value.
+    """
     prefix = IPv4Network(subnet).prefixlen
     return NODE_RANGE_PREFIX if prefix < EVEN_SPLIT_PREFIX_MIN else prefix + (32 - prefix) // 2
 
@@ -212,7 +220,9 @@ def is_public_subnet(subnet: IPv4Network) -> bool:
 
 
 def compute_usable_node_number_max(network: Network) -> int:
-    """Return the highest number of a node that can join the network. Nodes above `MESH_NODE_NUMBER_MAX` have no tunnels."""
+    """Return the highest node number that can join the network. For an encrypted network, the result is at most
+    `MESH_NODE_NUMBER_MAX`, because nodes with higher numbers have no tunnels.
+    """
     subnet_limit = compute_node_number_max(network)
     return min(subnet_limit, MESH_NODE_NUMBER_MAX) if network.is_encrypted else subnet_limit
 
@@ -260,9 +270,10 @@ def find_pool_problem(text: str, prefix: int) -> str | None:
 
 
 def compute_small_subnet_prefix_lengths(highest_node_number: int) -> tuple[int, int]:
-    """Return the prefix lengths of a small network and of its node ranges, given the cluster's highest node number.
+    """Return the prefix length of a small network's subnet and the prefix length of each node's range in it.
 
-    The network holds twice as many nodes, or a quarter more if twice as many would need a larger subnet.
+    The subnet has space for twice `highest_node_number` nodes. If that would need a larger subnet, it has space for
+    only 25% more than `highest_node_number`.
     """
     doubled_bits = min((2 * highest_node_number).bit_length(), SMALLEST_RANGE_PREFIX - SMALL_SUBNET_PREFIX_LENGTH)
     node_bits = max(NODE_BITS_MIN, doubled_bits, (highest_node_number + highest_node_number // 4).bit_length())
@@ -281,8 +292,8 @@ def subnets_overlap(subnet: str, other_subnet: str) -> bool:
 
 @lru_cache(maxsize=16_384)
 def _parse_subnet_bounds(subnet: str) -> tuple[int, int, int]:
-    """Return the subnet's IP version and its first and last address. Cached, as each new network is compared with all
-    others.
+    """Return the subnet's IP version and its first and last address. The result is cached, because each new network is
+    compared with all existing networks.
     """
     parsed = ip_network(subnet)
     return parsed.version, int(parsed[0]), int(parsed[-1])

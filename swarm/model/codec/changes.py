@@ -28,11 +28,13 @@ from swarm.model.volumes.csi import CsiVolume
 
 FORMAT_VERSION = 1
 ENTRY_BYTES_MAX = 3 << 19
-"""The maximum size of an entry, and therefore of a single transaction (1.5 MiB). Every member holds many entries in
-memory, and one entry must not occupy a link for long.
+"""The maximum size of a Raft entry, and therefore of a single transaction (1.5 MiB). The limit exists because every
+Raft member holds many entries in memory, and sending one entry must not tie up a connection for long.
 """
 COLUMNAR_ROWS_MIN = 8
-"""The row count from which columnar encoding is smaller and faster to decode (measured for tasks and assignments)."""
+"""The minimum number of rows for columnar encoding. At this size and above, it is smaller and faster to decode than row
+encoding (measured for tasks and assignments).
+"""
 TABLE_ROWS_MAX = 1 << 24
 """An upper bound for the rows in a table. No valid entry reaches it, because entries are limited in size.
 
@@ -52,7 +54,9 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     AuditPage,
 )
 _CREATE, _UPDATE = 10, 20
-"""The base codes for creations and updates. Each range holds ten classes, so an eleventh class needs a new range."""
+"""The base type codes for `Create` and `Update` changes. Each range of codes covers ten object classes, so an eleventh
+class needs a new range.
+"""
 _CHANGE_CODES: dict[Any, int] = {Delete: 1, Advance: 2, Assign: 3, AppendAudit: 4}
 _ROW_TYPES: dict[int, type] = {code: cls for cls, code in _CHANGE_CODES.items()}
 _CHANGE_WRAPPERS: dict[int, Callable[[Any], Change]] = {}

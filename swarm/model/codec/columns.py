@@ -28,9 +28,11 @@ from swarm.model.codec.plain_class import get_default_factory, get_stored_fields
 
 SAME, FEW, VALUES, RANGE, FIELDS = range(5)
 DICTIONARY_REPEATS_MIN = 2
-"""The average number of occurrences per distinct value from which a column is dictionary-encoded."""
+"""The minimum average number of occurrences of each distinct value for a column to be dictionary-encoded."""
 RANGE_STEP_MAX = 1 << 31
-"""The largest step of a range column. A larger one is unlikely to be a sequence, and may overflow msgpack's 64 bits."""
+"""The largest step for encoding an integer column as a range (start and step). Values with a larger step are unlikely
+to be a sequence, and may overflow msgpack's 64-bit integers.
+"""
 
 Column = list[Any]
 
@@ -49,7 +51,7 @@ def get_column_codec(type: Any) -> ColumnCodec:
 
 
 class ColumnCodec:
-    """A column codec for values of any declared type, which it compares by identity."""
+    """A column codec for values of any declared type. It detects repeated values by object identity."""
 
     def __init__(self, type: Any) -> None:
         self.type = type
@@ -90,7 +92,7 @@ class ColumnCodec:
         return values
 
     def decode_form(self, form: Any, column: list[Any], count: int) -> list[Any]:
-        """Decode a column that has any form other than `SAME` and `FEW`."""
+        """Decode a column in any encoding other than `SAME` (all values are equal) and `FEW` (dictionary-encoded)."""
         if form != VALUES or len(column) != 2 or not isinstance(column[1], list):
             raise CodecError(f"a column of {self.type} has the unknown form {form!r}")
         decode = self._decode
@@ -98,7 +100,7 @@ class ColumnCodec:
 
 
 class ScalarColumn(ColumnCodec):
-    """A column codec for strings, numbers and bytes, which it compares by value."""
+    """A column codec for strings, numbers and bytes. It detects repeated values by equality."""
 
     def encode(self, values: Sequence[Any]) -> Column:
         first = values[0]

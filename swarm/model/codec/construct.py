@@ -25,7 +25,9 @@ def make_constructor(cls: type[T]) -> Callable[..., T]:
 
 
 def make_copier(cls: type[T], *changed_fields: str) -> Callable[..., T]:
-    """Return a function `copy(original, value, ...)` that copies a `cls` with new values for `changed_fields`."""
+    """Return a function `copy(original, value, ...)` that copies an instance of `cls`, replacing `changed_fields` with
+    the given values.
+    """
     names = _list_field_names(cls)
     unknown = set(changed_fields) - set(names)
     if unknown:
@@ -42,7 +44,9 @@ def _generate_constructor(cls: type[T]) -> Callable[..., T]:
 def _generate_factory(
     cls: type[T], names: tuple[str, ...], parameters: tuple[str, ...], values: dict[str, str]
 ) -> Callable[..., T]:
-    """Generate a function of `parameters` that creates a `cls`. `values` maps each field to its expression."""
+    """Generate a function that takes `parameters` and returns an instance of `cls`. `values` maps each field name to
+    the source expression for its value.
+    """
     lines = [f"def make({', '.join(parameters)}, /):"]
     scope: dict[str, Any] = {"cls": cls}
     if _can_swap_class(cls, names):

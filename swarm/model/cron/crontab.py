@@ -39,11 +39,15 @@ class _CronField:
     last: int
     names: dict[str, int]
     spread_to: int
-    """The highest value that `H` may stand for. For the day of the month it is 28, which every month has."""
+    """The highest value that the hashed value `H` may resolve to. For the day of the month it is 28, so that the day
+    exists in every month.
+    """
 
     @property
     def end(self) -> int:
-        """The highest value that `*` and `1/2` cover. In these forms, Sunday is only 0, not also 7."""
+        """The highest value that open-ended ranges such as `*` and `1/2` include. For the day of the week it is 6, so
+        that Sunday matches only as 0 and not again as 7.
+        """
         return 6 if self.last == 7 else self.last
 
 
@@ -69,8 +73,8 @@ class CronExpression:
     is_either_day: bool
     """Whether both the day of the month and the day of the week are restricted, so that a date may match either."""
     is_hour_fixed: bool
-    """Whether the hours are listed explicitly. Other schedules, such as every second hour, follow elapsed time when
-    clocks change.
+    """Whether the expression lists specific hours. If it does not, as with "every second hour", the schedule follows
+    elapsed time across daylight saving changes.
     """
 
     @property
@@ -160,7 +164,9 @@ def _parse_cron_field(field: _CronField, word: str, service_name: str) -> frozen
 
 
 def _parse_integer(digits: str) -> int:
-    """Parse an integer, truncated to nine digits. Any larger value has the same effect, and `int` rejects very long ones."""
+    """Parse an integer, truncating it to nine digits. Longer numbers would have the same effect in a cron expression,
+    and `int` rejects very long digit strings.
+    """
     return int(digits.lstrip("0")[:9] or "0")
 
 

@@ -26,14 +26,15 @@ CRONJOB_LABEL_PREFIX = "swarm.cronjob."
 REPLICA_COUNT_DIGITS_MAX = 18
 """The maximum number of digits in a replica count, so that it fits into 64 bits."""
 JOB_RUN_RESTART_POLICY = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
-"""The default restart policy for a job that another service or a client waits on.
+"""The default restart policy for a job whose completion another service or a client waits for.
 
 Without a limit on attempts, the run would never fail. Without restarts, it would not survive the loss of its node.
 """
 
 
 def parse_cronjob_labels(labels: Labels) -> tuple[CronSchedule, str] | None:
-    """Return the schedule in the labels and an error message (empty if it is valid), or None if there is no schedule.
+    """Parse swarm-cronjob labels into (schedule, error message). The message is empty if the schedule is valid. Return
+    None if the labels define no schedule.
 
     swarm-cronjob stops a run that is still active unless `skip-running` is set. It also accepts a seconds field, which
     must be 0 here.

@@ -111,7 +111,9 @@ def parse(expression: str) -> Constraint:
 
 
 def find_key_problem(constraint: Constraint) -> str | None:
-    """Return an error message if the constraint's key is unknown, so that no node can ever match. Otherwise, return None."""
+    """Return an error message if the constraint's key is unknown, or None if the key is valid. No node can ever match
+    an unknown key.
+    """
     key = constraint.key
     if key.lower() in _NODE_ATTRIBUTE_GETTERS or key.lower() == "node.ip":
         return None
@@ -122,7 +124,9 @@ def find_key_problem(constraint: Constraint) -> str | None:
 
 
 def find_label_problem(name: str, value: str) -> str | None:
-    """Return an error message if no constraint could match this node label, or None if one could."""
+    """Return an error message if a node label with this name and value could never be matched by a constraint.
+    Otherwise, return None.
+    """
     try:
         parsed = parse(f"{NODE_LABEL_PREFIX}{name} == {value or 'x'}")
     except ConstraintError:

@@ -1,4 +1,5 @@
-"""Parses generic (user-defined) resources, and tracks which are free on a node and which tasks have claimed.
+"""Parses generic (user-defined) resources, and tracks how much of each is free on a node and how much the node's tasks
+have claimed.
 
 For each kind, a node advertises either an amount or a list of named items. A task requests an amount, and receives an
 amount or items. Free resources are always computed from what the node advertises and what its tasks hold, so no item is
@@ -15,7 +16,9 @@ from swarm.model.specs import GenericResource
 from swarm.model.text.quote import quote_input
 
 FreeGenericResources: TypeAlias = "dict[str, int | tuple[str, ...]]"
-"""A map from each kind to its free amount, or to its free items in the order in which the node lists them."""
+"""A map from each kind of generic resource to its free amount, or to its free named items in the order in which the
+node lists them.
+"""
 
 GENERIC_RESOURCE_EXAMPLE = "for example: gpu=2, or named items: gpu=card-0,gpu=card-1"
 
@@ -122,7 +125,9 @@ def get_free_amount(free: Mapping[str, int | tuple[str, ...]], kind: str) -> int
 
 
 def has_enough_resources(free: Mapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]) -> bool:
-    """Return True if all requests fit together. A request for named items or for a missing kind never fits."""
+    """Return True if `free` can satisfy all of the requests together. Return False if a request names specific items,
+    or asks for a kind of resource that the node lacks.
+    """
     for request in requests:
         if request.items or request.kind not in free or request.amount > get_free_amount(free, request.kind):
             return False
@@ -164,10 +169,11 @@ def merge_resource_requests(requests: Iterable[GenericResource]) -> tuple[Generi
 def deduct_claims_or_find_missing(
     claims: Iterable[GenericResource], free: MutableMapping[str, int | tuple[str, ...]]
 ) -> GenericResource | None:
-    """Return the first of a task's claims that the node can no longer satisfy, or None.
+    """Check that the node can still satisfy a task's generic resource claims. Return the first claim that it cannot
+    satisfy, or None.
 
-    If all claims are satisfied, they are deducted from `free`, which starts as everything that the node advertises.
-    Call this for the oldest task first.
+    If all claims are satisfied, they are deducted from `free`. Start with `free` set to everything that the node
+    advertises, and call this function for each task, oldest first.
     """
     # Check every claim before deducting any, so that a task that does not fit leaves `free` unchanged.
     for resource in claims:

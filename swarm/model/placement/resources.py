@@ -34,10 +34,12 @@ class NodeUsage(Protocol):
 
     @property
     def generic_items(self) -> Mapping[str, Mapping[str, int]]:
-        """A map from each kind of generic resource to its held items, each with its number of holders."""
+        """For each kind of generic resource, a map from each named item in use to the number of tasks that hold it."""
         ...
 
     @property
     def host_ports(self) -> Mapping[HostPort, int]:
-        """A map from each occupied host port to its number of holders, so that a task releases only its own hold."""
+        """A map from each host port in use to the number of tasks that hold it. The count keeps one task from freeing a
+        port that another task still holds.
+        """
         ...

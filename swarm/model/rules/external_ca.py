@@ -9,7 +9,9 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.text.quote import quote_input
 
 EXTERNAL_CAS_MAX = 3
-"""The maximum number of external CAs. They are tried in sequence, and a joining node waits only 15 s."""
+"""The maximum number of external CAs. The limit is low because the CAs are tried one after another, and a joining node
+waits only 15 s.
+"""
 URL_LENGTH_MAX = 1000
 
 

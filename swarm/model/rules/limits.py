@@ -86,7 +86,9 @@ _SCALAR_TYPES = frozenset(("int", "float", "bool", "int | None", "float | None",
 
 @frozen
 class _ExceededLimit:
-    """A limit that a spec exceeds. `subject` identifies it across revisions."""
+    """A size limit that a spec exceeds. `subject` identifies the limit, so that violations can be compared between
+    revisions.
+    """
 
     subject: Hashable
     size: int
@@ -96,8 +98,8 @@ class _ExceededLimit:
 def find_length_problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> Iterator[str]:
     """Yield a message for the first size limit that the spec exceeds, if any. This takes a few milliseconds.
 
-    `former` is the stored spec that `spec` would replace. An earlier release may have accepted more, so whatever `former`
-    already exceeds is tolerated unless it grows.
+    `former` is the stored spec that `spec` would replace. An earlier release may have had higher limits. If `former`
+    already exceeds a limit, `spec` may therefore exceed it too, but not by more.
     """
     tolerated: dict[Hashable, int] | None = None
     for excess in _find_exceeded_limits(spec):
@@ -109,7 +111,7 @@ def find_length_problems(spec: ServiceSpec, former: ServiceSpec | None = None) -
 
 
 def list_template_strings(spec: ServiceSpec) -> list[str]:
-    """Return the strings of the spec that may be expanded and contain `{{`."""
+    """Return the spec's strings that support placeholders and contain `{{`."""
     texts: list[str] = []
     match spec.task.runtime:
         case ProcessSpec() as process:
@@ -122,7 +124,9 @@ def list_template_strings(spec: ServiceSpec) -> list[str]:
 
 
 def _find_exceeded_limits(spec: ServiceSpec) -> Iterator[_ExceededLimit]:
-    """Yield the exceeded limits lazily, ordered so that each check is cheap if the earlier ones have passed."""
+    """Lazily yield the limits that the spec exceeds. The checks are ordered so that each is cheap once the earlier
+    checks have passed.
+    """
     for what, found, limit in _iter_limited_lists(spec):
         yield from _check_item_count(what, len(found), limit)
     yield from _check_item_count("secrets and configs", len(spec.task.files), FILES_PER_TASK_MAX, "a task has")
@@ -179,7 +183,9 @@ def _check_string_lengths(field: str, texts: Collection[str]) -> Iterator[_Excee
 
 
 def _collect_strings(spec: ServiceSpec) -> tuple[dict[str, list[Any]], list[tuple[str, Collection[Any]]]]:
-    """Return the spec's single strings by field, and its tuples and maps of strings, each with its field."""
+    """Collect the strings in a spec. Return a dict of the plain string values by field name, and a list of (field name,
+    collection) pairs for the tuples and maps of strings.
+    """
     single: dict[str, list[Any]] = {}
     collections: list[tuple[str, Collection[Any]]] = []
     objects: list[Any] = [spec]
@@ -203,7 +209,7 @@ def _collect_strings(spec: ServiceSpec) -> tuple[dict[str, list[Any]], list[tupl
 
 @cache
 def _list_string_fields(cls: type) -> list[tuple[str, str]]:
-    """Return the attributes of a spec class that may hold strings, each with its name in messages."""
+    """Return (attribute name, name in error messages) for each attribute of a spec class that may hold strings."""
     fields = attrs.fields(cls) if attrs.has(cls) else ()
     names = [field.name for field in fields if field.type not in _SCALAR_TYPES]
     return [(name, _FIELD_DISPLAY_NAMES.get((cls.__name__, name), name)) for name in names]

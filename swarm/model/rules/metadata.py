@@ -30,9 +30,10 @@ def measure_metadata(*fields: Collection[str]) -> MetadataSize:
 
 
 def find_metadata_problem(size: MetadataSize, stored_size: MetadataSize | None = None) -> str | None:
-    """Return a message if an object's free-form fields exceed a limit.
+    """Return an error message if an object's free-form fields exceed a size limit, otherwise None.
 
-    `stored_size` is the size of the stored object. An earlier release may have accepted more, which is tolerated unless it grows.
+    `stored_size` is the size of the stored object. An earlier release may have had higher limits, so an oversized
+    object is accepted as long as it does not grow.
     """
     stored_size = stored_size or MetadataSize()
     if size.entries > max(METADATA_ENTRIES_MAX, stored_size.entries):

@@ -16,7 +16,9 @@ ALIAS_LENGTH_MAX = 253
 NETWORKS_PER_TASK_MAX = 16
 """The maximum number of networks per task. Each adds an interface to the container, and a bridge and tunnel to its node."""
 ALIASES_MAX = 16
-"""The maximum number of aliases on each network. Every node on a network stores all of its names."""
+"""The maximum number of aliases that a service may have on one network. Every node on a network stores all of the
+network's DNS names.
+"""
 NAME_SERVERS_MAX = 3
 """The maximum number of name servers in a container. C libraries ignore any more."""
 

@@ -20,11 +20,15 @@ Every manager keeps all of them in memory, and a change must fit into one Raft e
 TEMPLATE_DRIVER = "golang"
 """Docker's name for the only supported template driver."""
 FILES_PER_TASK_MAX = 256
-"""The maximum number of secrets and configs per task. A task fetches each one when it starts, so more is likely a mistake."""
+"""The maximum number of secrets and configs per task. A task fetches each file when it starts, and a higher number is
+probably a mistake.
+"""
 FILE_MODE_MAX = 0o1777
-"""The largest file mode. It allows the sticky bit, which has no effect on files, because API clients send 777 in decimal."""
+"""The largest valid file mode. The sticky bit is allowed because some API clients send 777 as a decimal number, which
+sets that bit. It has no effect on files.
+"""
 OWNER_ID_MAX = (1 << 32) - 2
-"""The highest user or group ID. The next value means "none"."""
+"""The highest valid user or group ID. The next higher value, 2**32 - 1, is reserved to mean "no ID"."""
 
 _FILE_NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?\Z")
 _DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._:/-]{0,254}\Z")
@@ -74,8 +78,8 @@ def find_file_reference_problems(task: TaskSpec) -> Iterator[str]:
 
 
 def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
-    """Yield a message for each file whose path is taken, or has another file or mount below it. A file may be inside a
-    mount.
+    """Yield a message for each secret or config whose target path conflicts with another path. A path conflicts if it
+    is already in use, or if another file or mount is located below it. A file inside a mount is allowed.
     """
     places = {use: "/" + use.get_relative_path(task.runtime) for use in task.files}
     paths = sorted((*places.values(), *mounts))

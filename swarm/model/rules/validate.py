@@ -46,7 +46,9 @@ from swarm.model.volumes.network_shares import find_share_credentials_problem
 
 NAME_LENGTH_MAX = 63
 REPORTED_PROBLEMS_MAX = 20
-"""The maximum number of problems reported, which is about one screenful. Any more usually repeat the same mistake."""
+"""The maximum number of validation problems to report, about one screenful. Further problems usually repeat the same
+mistake.
+"""
 NANO_CPUS_MIN = 1_000_000
 MEMORY_MIN_BYTES = 4 << 20
 CONTAINER_MEMORY_MIN_BYTES = 6 << 20
@@ -70,7 +72,9 @@ _SIGNAL_NUMBER_PATTERN = re.compile(r"(?!3[23]\Z)(?:[1-9]|[1-5][0-9]|6[0-4])\Z")
 """The pattern of a valid signal number. Linux has 64 signals, two of which the C library reserves."""
 _REAL_TIME_SIGNAL_PATTERN = re.compile(r"RTM(?:IN\+|AX-)(?:[12]?[0-9]|30)\Z")
 _DOCKER_REAL_TIME_SIGNAL_PATTERN = re.compile(r"RTM(?:IN\+(?:[1-9]|1[0-5])|AX-(?:[1-9]|1[0-4]))\Z")
-"""The real-time signal names that Docker accepts. Each signal has only one name, counted from the nearer end of the range."""
+"""The pattern of the real-time signal names that Docker accepts. Each signal has only one name: `RTMIN+n` or `RTMAX-n`,
+whichever is closer.
+"""
 
 
 def find_name_problem(name: str, object_kind: str = "service") -> str | None:
@@ -373,5 +377,5 @@ def find_time_zone_problem(name: str) -> str:
 
 @cache
 def _list_time_zones() -> set[str]:
-    """Return the names in the tz database. Listing them opens some 600 files."""
+    """Return the names of all time zones in the tz database. This is slow, because it opens about 600 files."""
     return available_timezones()

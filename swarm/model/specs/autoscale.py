@@ -1,4 +1,6 @@
-"""Defines the autoscaling settings, with which a service's replica count follows its metrics within bounds."""
+"""Defines the autoscaling settings, which adjust a service's replica count between a minimum and a maximum based on
+metrics.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ from attrs import frozen
 from swarm.moved import add_released_names
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
-"""The host names with which a metric URL refers to the task itself."""
+"""The host names that refer to the task itself when they are used in a metric URL."""
 
 
 class MetricKind(StrEnum):

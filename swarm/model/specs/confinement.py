@@ -1,4 +1,4 @@
-"""Defines the restrictions that the managers record in a revision whose author had no host privileges."""
+"""Defines `Confinement`, the restrictions that apply to a service revision created by a user without host privileges."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from attrs import frozen
 
 @frozen(weakref_slot=False)
 class Confinement:
-    """The limits on the tasks of a deployer's revision. The node checks each container and volume against them."""
+    """The restrictions on the tasks of a revision that a deployer created. The node checks each container and volume
+    against these restrictions.
+    """
 
     stack: str
     """The stack that the service belongs to, in lower case."""
@@ -16,7 +18,9 @@ class Confinement:
     granted: tuple[str, ...] = ()
     """The privileges that an admin has granted to this service, as values of `model.access.privileges.Privilege`."""
     capped: tuple[str, ...] = ()
-    """The resources (`cpu`, `memory`) that a quota covers. A task without a limit for one is limited to its reservation."""
+    """The resources (`cpu`, `memory`) that are subject to a quota. If a task sets no limit for such a resource, its
+    reservation is used as the limit.
+    """
 
     @property
     def stacks(self) -> tuple[str, ...]:

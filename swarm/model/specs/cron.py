@@ -32,7 +32,8 @@ class CronSchedule:
     """The name of a time zone in the tz database."""
     overlap: OverlapPolicy = OverlapPolicy.SKIP
     deadline_s: float | None = None
-    """The number of seconds by which a missed run may be late and still start. If None, it may start until the next is due.
+    """The maximum number of seconds by which a missed run may start late. If None, a missed run may start at any time
+    until the next run is due.
     """
     is_paused: bool = False
     """Whether the schedule is paused, so that no run starts automatically."""

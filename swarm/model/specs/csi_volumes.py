@@ -16,7 +16,7 @@ class Topology:
     segments: Labels = field(factory=dict, hash=False)
 
     def contains_topology(self, other: Topology) -> bool:
-        """Return True if `other` is within this topology, because it has all of this topology's segments."""
+        """Return True if `other` lies within this topology, that is, if `other` has all of this topology's segments."""
         return self.segments.items() <= other.segments.items()
 
     def __str__(self) -> str:
@@ -41,8 +41,8 @@ class CsiVolumeSpec:
     required: tuple[Topology, ...] = ()
     """The topologies that the volume is restricted to. It must be in one of them."""
     preferred: tuple[Topology, ...] = ()
-    """The preferred topologies, stored only to report them to Docker clients. The volume is created where its first
-    task runs.
+    """The preferred topologies. They are stored only so that they can be reported to Docker clients, and do not affect
+    placement: the volume is created where its first task runs.
     """
     labels: Labels = field(factory=dict, hash=False)
     availability: Availability = Availability.ACTIVE
@@ -51,7 +51,9 @@ class CsiVolumeSpec:
     handle: str = ""
     """The plugin's ID of an existing volume, or empty if the volume is to be created."""
     group: str = ""
-    """The volume's group. A service may request any volume of a group, and each of its slots then gets its own."""
+    """The name of the volume's group. A service can mount a group instead of a specific volume, in which case each of
+    its slots gets its own volume from the group.
+    """
 
 
 @frozen(weakref_slot=False)
@@ -66,11 +68,13 @@ class CsiPluginDescription:
     """The maximum number of volumes on this node at a time, or 0 for no limit."""
     topology: Topology = Topology()
     has_controller: bool = False
-    """Whether the plugin has a controller service that creates or attaches volumes. If so, some node's socket provides it."""
+    """Whether the CSI plugin has a controller service that creates or attaches volumes. If so, the plugin's socket on
+    at least one node provides that service.
+    """
     creates: bool = False
-    """Whether this socket can create and delete volumes."""
+    """Whether the CSI plugin instance on this node can create and delete volumes."""
     attaches: bool = False
-    """Whether this socket can attach volumes to nodes and detach them."""
+    """Whether the CSI plugin instance on this node can attach volumes to nodes and detach them."""
     problem: str = ""
     """The reason why the plugin currently accepts no volumes, if any."""
 

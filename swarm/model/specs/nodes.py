@@ -45,8 +45,8 @@ class NodeSpec:
     membership: Membership = Membership.ACCEPTED
     availability: Availability = Availability.ACTIVE
     refuses: tuple[str, ...] = ()
-    """The host privileges that new tasks are denied on this node, in addition to those that the node itself refuses.
-    Sorted.
+    """The sorted host privileges that new tasks may not use on this node. They apply in addition to the privileges that
+    the node's own configuration refuses.
 
     See `model/host_privileges.py`.
     """
@@ -85,18 +85,20 @@ class NodeDescription:
     version: int = FIRST_PROTOCOL_VERSION
     """The node's protocol version (`versions.VERSION`). The earliest releases did not report it."""
     silent: tuple[str, ...] = ()
-    """The runtime kinds that the node should have but that are not responding, sorted.
+    """The sorted runtime kinds whose executors are expected on the node but are not responding.
 
     The state of their tasks is unknown.
     """
     tunnel_keys: tuple[TunnelKey, ...] = ()
     """The keys with which the node accepts encrypted packets, oldest first. There are two during a key rotation."""
     refused_ports: tuple[tuple[str, str], ...] = ()
-    """The published ports that the node cannot serve, such as `80/tcp`, each with the reason. Usually they are already
-    in use.
+    """The published ports that the node cannot serve, as (port, reason) pairs with ports such as `80/tcp`. The usual
+    reason is that the port is already in use.
     """
     lacks: tuple[tuple[str, str], ...] = ()
-    """The `Network` plugins that the node should have but lacks, as sorted pairs of a name and a reason with a remedy."""
+    """The `Network` plugins that are expected on the node but missing, as sorted (name, message) pairs. The message
+    gives the cause and how to fix it.
+    """
     images: tuple[HostedImage, ...] = ()
     """The images that other nodes can fetch from this node, sorted by digest."""
     images_port: int = 0
@@ -104,7 +106,9 @@ class NodeDescription:
     refuses: tuple[str, ...] = ()
     """The host privileges that the node's own configuration refuses to all tasks, sorted."""
     devices: tuple[str, ...] = ()
-    """The node's devices in /dev, limited to those that differ between hosts (see `is_reported_device`). Sorted."""
+    """The sorted paths of the node's devices in /dev. Only the types of device that vary between hosts are listed (see
+    `is_reported_device`).
+    """
     drivers: tuple[CsiPluginDescription, ...] = ()
     """The node's CSI plugins, sorted by name."""
     guests: tuple[StandaloneContainer, ...] = ()
@@ -121,9 +125,9 @@ class RaftSettings:
     kept_entries: int = 500
     """The number of entries that are kept after a snapshot, for slow followers."""
     old_snapshots: int = 0
-    """The number of old snapshots to keep. Like the two tick fields, it is stored but has no effect.
+    """The number of old snapshots to keep. This field and the two Raft tick fields are stored but have no effect.
 
-    Tools for Docker Swarm compare the values that they set with those that they read back.
+    They are stored because tools for Docker Swarm compare the values that they set with the values that they read back.
     """
     election_tick: int = 10
     heartbeat_tick: int = 1
@@ -142,8 +146,8 @@ class ClusterSettings:
 
     task_history_limit: int = 5
     heartbeat_period_s: float = 5.0
-    """The heartbeat period. New clusters use `NEW_CLUSTER_HEARTBEAT_S`; this default applies to clusters created
-    without it.
+    """The heartbeat period in seconds. New clusters set it to `NEW_CLUSTER_HEARTBEAT_S`. The default value here applies
+    only to clusters that were created without that setting.
     """
     replace_after_s: float | None = None
     """The default for `ServiceSpec.replace_after_s`. None means three heartbeat periods."""
@@ -162,7 +166,9 @@ class ClusterSettings:
     subnet_prefix: int = 0
     """The prefix length of subnets from `address_pools`, or 0 for `CUSTOM_POOL_PREFIX`."""
     root_changes: int = 0
-    """The counter with which a Docker client last forced a root rotation. A different value forces another rotation."""
+    """The counter that a Docker client changes to force a root CA rotation. Setting it to a different value starts
+    another rotation.
+    """
     rebalances: bool = False
     """Whether tasks are automatically rebalanced onto nodes that became available later."""
 

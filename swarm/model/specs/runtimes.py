@@ -26,7 +26,9 @@ Older versions of swarm reject the option rather than create an empty volume.
 """
 
 ANYWHERE_VOLUME_OPTION = "anywhere"
-"""The mount option for a volume, such as a cache, that does not tie tasks to a node. Each node starts with an empty one."""
+"""The mount option for a volume, such as a cache, that does not tie tasks to a node. Each node starts with its own
+empty volume.
+"""
 
 
 @frozen(weakref_slot=False)
@@ -114,9 +116,10 @@ class Isolation:
 @union_tag(2)
 @frozen(weakref_slot=False)
 class ContainerSpec:
-    """A container: an image and how to run it. `command` replaces the image's entrypoint, `args` its command.
+    """The spec of a container: an image and how to run it. `command` overrides the image's ENTRYPOINT, and `args`
+    overrides its CMD.
 
-    `NO_ENTRYPOINT` removes the image's entrypoint, so that its command runs alone.
+    `NO_ENTRYPOINT` removes the image's entrypoint, so that only its CMD runs.
     """
 
     image: str

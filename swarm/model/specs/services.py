@@ -57,12 +57,16 @@ class ResourceRequirements:
     reservations: Resources = NO_RESOURCES
     pids_limit: int = 0
     swap_bytes: int | None = None
-    """The swap allowed in addition to the memory limit: 0 for none, or None for the same amount as that limit."""
+    """The swap allowed in addition to the memory limit, in bytes. 0 disables swap, and None allows as much swap as the
+    memory limit.
+    """
 
 
 # --- secrets and configs -------------------------------------------------------------------------------------------
 LATEST_FILE_NUMBER = FileNumber(0)
-"""The placeholder with which clients request the latest version. The leader replaces it with the actual number."""
+"""The special version number with which clients request the latest version of a secret or config. The leader replaces
+it with the actual number.
+"""
 
 CONTAINER_SECRETS_DIR = "/run/secrets"
 
@@ -127,9 +131,11 @@ class RestartPolicy:
     window_s: float = 0.0
     """The time window in which attempts count toward `max_attempts`, or 0 to count all attempts."""
     is_delay_chosen: bool = False
-    """Whether the author explicitly chose a delay that equals the default. Any other delay is explicit anyway.
+    """Whether the user explicitly set the restart delay to its default value. The flag is needed only in that case,
+    since a non-default delay is always explicit.
 
-    Compose files and Docker clients send 5 s whether or not the user chose it, so only `--restart-delay` sets this.
+    Compose files and Docker clients send 5 s whether or not the user chose it, so only `--restart-delay` sets this
+    flag.
     """
 
     @property
@@ -193,8 +199,8 @@ class Port:
     address: str = ""
     """The node's IP address on which the port is published, or empty for all addresses."""
     is_mode_open: bool = False
-    """Whether the author left the mode unspecified. The managers then use ingress mode if all nodes support it. Never
-    stored.
+    """Whether the user left the publish mode unspecified. If so, the managers choose ingress mode, provided that all
+    nodes support it. This flag is never stored.
     """
     is_assigned: bool = False
     """Whether the managers assigned `published`, because the author did not specify a number."""
@@ -277,8 +283,8 @@ class ServiceSpec:
     If None, the cluster's setting applies.
     """
     endpoint_mode: EndpointMode = EndpointMode.DNSRR
-    """The endpoint mode. The default differs from Docker's, because specs from earlier versions lack this field and
-    mean DNSRR.
+    """The endpoint mode. Unlike in Docker, the default is DNSRR, because specs stored by earlier releases lack this
+    field and used DNSRR.
     """
     after: tuple[Dependency, ...] = ()
     """The dependencies that each task waits for before it starts."""
@@ -299,8 +305,8 @@ class ServiceSpec:
     """
 
     def format_task_suffix(self, slot: int, node: str) -> str:
-        """Return the suffix that distinguishes the service's tasks: the slot number (from 0 for jobs), or the node in
-        global modes.
+        """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a
+        global service or job.
         """
         return str(slot) if slot or isinstance(self.mode, ReplicatedJob) else node
 

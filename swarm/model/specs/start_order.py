@@ -15,7 +15,9 @@ class StartCondition(StrEnum):
     STARTED = "started"
     """At least one of the service's tasks is running, and is healthy if it has a health check."""
     HEALTHY = "healthy"
-    """The desired number of tasks, or the number that the dependency specifies, are running and healthy."""
+    """Enough of the service's tasks are running and healthy. The required number is set in the dependency, and defaults
+    to the service's desired task count.
+    """
     COMPLETED = "completed"
     """The service is a job whose current run has completed."""
 
@@ -32,4 +34,6 @@ class Dependency:
     is_required: bool = True
     """Whether the other service must exist. If False, a missing service satisfies the dependency."""
     is_followed: bool = False
-    """Whether an update of the other service also replaces this service's tasks, following its own update config."""
+    """Whether this service's tasks are also replaced when the dependency is updated. The replacement follows this
+    service's own update config.
+    """

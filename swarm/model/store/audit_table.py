@@ -46,13 +46,16 @@ USER_PARTITIONS: Final = {Retention.CHANGES: Retention.USER_CHANGES, Retention.A
 EVICTION_PROTECTION_S: Final = 86400.0
 """Seconds during which a record in one of `USER_PARTITIONS` cannot be evicted."""
 USER_SHARE_DIVISOR: Final = 3
-"""The divisor for one user's share of a partition: their protected records may fill a third of it."""
+"""The divisor that limits one user's share of an audit log partition. A user's eviction-protected records may fill at
+most a third of the partition.
+"""
 PAGE_RECORDS_MAX: Final = 100
 """The maximum number of records in a page. It bounds the cost of an append, which copies the page."""
 EVICTION_BATCH_DIVISOR: Final = 50
-"""The divisor that sizes an eviction: each one removes up to 1/50 of a principal's records.
+"""The divisor that sets the batch size for evicting audit records. Each eviction removes up to 1/50 of a principal's
+records.
 
-Evicting in batches makes the search for the largest history rare.
+Evicting in batches avoids frequent searches for the principal with the most records.
 """
 
 
@@ -77,7 +80,9 @@ class _PrincipalHistory:
     size_bytes: int = 0
 
     def list_protected_pages(self, now: Instant) -> list[AuditPage]:
-        """Return the pages from the oldest protected record on. Only the first page is examined record by record."""
+        """Return the pages that hold eviction-protected records, starting at the oldest such record. Only the first of
+        these pages is examined record by record.
+        """
         pages = [*dropwhile(lambda page: not _is_protected_from_eviction(page.records[-1], now), self.pages)]
         if pages:
             kept = tuple(dropwhile(lambda record: not _is_protected_from_eviction(record, now), pages[0].records))
@@ -90,8 +95,8 @@ class _AuditPartition:
     """The records of one retention class."""
 
     histories: dict[str, _PrincipalHistory] = field(factory=dict)
-    """The histories by principal, in order of their first record. Snapshots keep this order, which breaks ties in
-    evictions.
+    """The audit history of each principal, ordered by the principal's first record. This order breaks ties during
+    eviction, so snapshots preserve it.
     """
     records: int = 0
     size_bytes: int = 0
@@ -108,8 +113,8 @@ class _AuditPartition:
         self.size_bytes += size_bytes
 
     def evict(self, limit: PartitionLimit, now: Instant) -> None:
-        """Remove the oldest records of the largest histories until the partition is within its limit or all records are
-        protected.
+        """Evict the oldest records of the principals who use the most space. Stop when the partition is within its
+        limit, or when all remaining records are protected from eviction.
         """
         while self.records > limit.records or self.size_bytes > limit.size_bytes:
             exceeded = "records" if self.records > limit.records else "size_bytes"
@@ -141,7 +146,9 @@ class AuditTable:
 
     @property
     def older_managers(self) -> Collection[NodeId]:
-        """The Raft members that would halt on an audit record. No record may be proposed while there is such a member."""
+        """The managers whose version is too old to apply audit records, and that would halt if they received one. No
+        audit record may be proposed while such a manager is a Raft member.
+        """
         return self._older_managers
 
     def list_pages(self) -> list[AuditPage]:
@@ -149,7 +156,9 @@ class AuditTable:
         return [page for part in self._parts.values() for history in part.histories.values() for page in history.pages]
 
     def has_recent(self, record: AuditRecord) -> bool:
-        """Return whether one of the principal's latest records equals this one, apart from `user` and `index`."""
+        """Return True if one of the principal's most recent audit records equals `record`, ignoring the `user` and
+        `index` fields.
+        """
         history = self._parts[record.retention].histories.get(record.principal)
         pages = [] if history is None else [*history.pages][-3:]
         return any(
@@ -159,8 +168,8 @@ class AuditTable:
         )
 
     def find_retry_time(self, retention: Retention, principal: str, now: Instant) -> Instant | None:
-        """Return None if there is space for a record of this principal, and otherwise the earliest time at which there
-        can be.
+        """Return the earliest time at which the audit log may have space for another record from this principal, or
+        None if it has space now.
 
         There is no space while the principal's protected records fill their share, or while all protected records fill
         the partition.

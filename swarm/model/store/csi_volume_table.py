@@ -22,7 +22,7 @@ class CsiVolumeTable:
         self._volumes: dict[str, CsiVolume] = {}
         """The volumes by name, in order of creation."""
         self._volume_by_group_owner: dict[tuple[str, VolumeOwner], str] = {}
-        """The name of the volume that each owner has from each group."""
+        """A map from (volume group, owner) to the name of the volume that is assigned to that owner."""
         self._consumers: ConsumerIndex[str] = {}
         """The revisions that mount CSI volumes, by mount source and then by store key."""
 
@@ -43,8 +43,8 @@ class CsiVolumeTable:
         return [volume for volume in self._volumes.values() if volume.spec.group == group]
 
     def get_consumers(self, source: str) -> Collection[Revision]:
-        """Return the stored revisions that mount this source, a name or `group:NAME`. Their order may differ between
-        members.
+        """Return the stored revisions that mount `source`, which is a volume name or `group:NAME`. The order may differ
+        between Raft members.
         """
         return self._consumers.get(source, {}).values()
 

@@ -13,12 +13,16 @@ from typing import TypeAlias
 IdSet: TypeAlias = "str | tuple[str, ...] | dict[str, None]"
 
 TUPLE_LENGTH_MAX = 8
-"""The largest set that is stored as a tuple. Copying it (0.1 us) is still cheaper than keeping a dict (over 350 bytes)."""
+"""The maximum size of an ID set that is stored as a tuple. At this size, copying the tuple on each change (0.1 us) is
+still cheaper than keeping a dict (over 350 bytes).
+"""
 EMPTY_ID_SET: tuple[str, ...] = ()
 
 
 def add_id(ids: IdSet, id: str) -> IdSet:
-    """Return the set with `id` appended. A dict is modified in place. `id` must not be in the set yet."""
+    """Return the set with `id` appended. `id` must not be in the set yet. A set that is stored as a dict is modified in
+    place.
+    """
     if isinstance(ids, dict):
         ids[id] = None
         return ids
@@ -34,7 +38,9 @@ def add_id(ids: IdSet, id: str) -> IdSet:
 
 
 def remove_id(ids: IdSet, id: str) -> IdSet:
-    """Return the set without `id`, which must be in it, or `EMPTY_ID_SET` if it was the last. A dict is modified in place."""
+    """Return the set without `id`, or `EMPTY_ID_SET` if no IDs remain. `id` must be in the set. A set that is stored as
+    a dict is modified in place.
+    """
     if isinstance(ids, dict):
         del ids[id]
         return ids if ids else EMPTY_ID_SET

@@ -26,9 +26,13 @@ class NetworkTable:
         self._attachable: dict[str, Network] = {}
         """The attachable networks, which every node joins, by store key."""
         self._consumers: ConsumerIndex[str] = {}
-        """The revisions that use each network, by the network's key and then by their own. Removed networks are included."""
+        """The revisions that use each network, indexed by the network's store key and then by the revision's store key.
+        Removed networks are included.
+        """
         self._virtual_ip_owners: dict[str, dict[int, ServiceId]] = {}
-        """The services that have a virtual IP on each network, by the network's key and then by `Service.numbers`."""
+        """The services that have a virtual IP on each network, indexed by the network's store key and then by the IP's
+        host number (`Service.numbers`).
+        """
 
     # --- reading ---------------------------------------------------------------------------------------------------
     def get_by_name(self, name: str) -> Network | None:
@@ -48,7 +52,7 @@ class NetworkTable:
         return self._attachable.values()
 
     def get_consumers(self, name: str) -> Collection[Revision]:
-        """Return the stored revisions whose tasks use the network. Their order may differ between members."""
+        """Return the stored revisions whose tasks use the network. The order may differ between Raft members."""
         return self._consumers.get(make_network_key(name), {}).values()
 
     def find_missing(self, task: TaskSpec) -> list[NetworkAttachment]:
@@ -79,7 +83,9 @@ class NetworkTable:
         )
 
     def get_virtual_ip_owners(self, key: str) -> Mapping[int, ServiceId]:
-        """Return a live view of the services that have a virtual IP on the network with this store key, by number."""
+        """Return a live mapping from host number to service ID for the virtual IPs on a network. `key` is the network's
+        store key.
+        """
         return self._virtual_ip_owners.get(key, {})
 
     # --- mutation (called only by the store) -----------------------------------------------------------------------

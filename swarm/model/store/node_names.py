@@ -61,7 +61,9 @@ def build_node_names(nodes: Iterable[Node]) -> dict[NodeId, str]:
 
 
 def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
-    """Return the display name of a revision's author: the node, preceded by the user if known, or `managers` for a planner."""
+    """Return the display name of a revision's author. This is the node's name, preceded by the user's name if known, or
+    `managers` if a planner created the revision.
+    """
     person, mark, node = author.rpartition("@")
     if author and not mark and not is_id(author):
         return "managers"

@@ -22,9 +22,13 @@ class FileTable:
 
     def __init__(self) -> None:
         self._versions: dict[str, tuple[ClusterFile, ...]] = {}
-        """The versions of each name, ascending, keyed by `make_name_key`. Names are in order of creation."""
+        """The versions of each secret or config in ascending order, keyed by `make_name_key`. The keys are in order of
+        creation.
+        """
         self._consumers: dict[str, ConsumerIndex[FileNumber]] = {}
-        """The revisions that use each file, by `make_name_key`, version and store key. Removed versions are included."""
+        """The revisions that use each secret or config, indexed by `make_name_key`, then by version, then by the
+        revision's store key. Removed versions are included.
+        """
 
     # --- reading ---------------------------------------------------------------------------------------------------
     def get_latest(self, kind: FileKind, name: str) -> ClusterFile | None:
@@ -63,11 +67,15 @@ class FileTable:
         return found.values()
 
     def get_consumers(self, file: ClusterFile) -> Collection[Revision]:
-        """Return the stored revisions that use exactly this version. Their order may differ between members."""
+        """Return the stored revisions that use this exact version of a secret or config. The order may differ between
+        Raft members.
+        """
         return self._consumers.get(make_name_key(file.kind, file.name), {}).get(file.number, {}).values()
 
     def all(self) -> Iterator[ClusterFile]:
-        """Yield all versions, with names in order of creation and each name's versions ascending."""
+        """Yield every version of every secret and config. Secrets and configs are in order of creation, and the
+        versions of each are in ascending order.
+        """
         for versions in self._versions.values():
             yield from versions
 

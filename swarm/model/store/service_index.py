@@ -28,7 +28,9 @@ class ServiceIndex:
         self.changes = 0
         """The number of changes to the service's tasks that this process has seen."""
         self._by_slot: dict[Slot, IdSet] | None = None
-        """The task IDs by slot, used once there is a second slot. Until then, the next two fields hold the only slot."""
+        """The task IDs by slot, or None until the service has a second slot. While there is only one slot, the next two
+        attributes hold it.
+        """
         self._only_slot = Slot(0)
         self._only_ids: IdSet = EMPTY_ID_SET
 
@@ -43,7 +45,9 @@ class ServiceIndex:
         return None
 
     def require_entry(self, number: RevisionNumber) -> RevisionEntry:
-        """Return the entry of a revision that a task references. Such a revision is kept for as long as the task."""
+        """Return the entry of a revision that a task references. The entry must exist, because a revision is kept as
+        long as any task references it.
+        """
         use = self.get_entry(number)
         assert use is not None, "a revision must be kept while a task references it"
         return use

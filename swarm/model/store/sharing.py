@@ -1,4 +1,5 @@
-"""Interns equal specs as one object. A cluster of 100,000 services has few distinct specs, and revisions repeat them.
+"""Interns specs, so that equal specs share one object. Even a cluster with 100,000 services has few distinct specs, and
+the same specs recur in revisions.
 
 Decoding a message, the Raft log or a snapshot always creates new objects. Without interning, every member except the
 one where an object originated would hold each spec twice, and would hold a thousand copies of a spec that a thousand
@@ -28,10 +29,10 @@ class SharedSpecs:
         self._tasks: dict[TaskSpec, TaskSpec] = {}
 
     def share(self, spec: ServiceSpec, counterpart: ServiceSpec | None) -> ServiceSpec:
-        """Return a spec equal to `spec` that shares memory with existing specs where possible.
+        """Return a spec that equals `spec` and shares memory with existing specs where possible.
 
-        The result is `counterpart` (the spec of the matching service or revision) if that is equal, and otherwise a
-        spec with an interned task spec.
+        `counterpart` is the spec of the matching service or revision. If it equals `spec`, it is returned. Otherwise,
+        the result is `spec` with its task spec interned.
         """
         if counterpart is not None and (counterpart is spec or counterpart == spec):
             return counterpart

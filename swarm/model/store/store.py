@@ -35,8 +35,8 @@ _new_event = make_constructor(Event)
 
 
 class Store(StoreTables):
-    """The store's tables, plus the logic that applies Raft entries. It also serves as the `view.StoreView` of its
-    current state.
+    """The replicated store, which consists of the tables and the logic that applies Raft entries. It also implements
+    `view.StoreView` for its current state.
     """
 
     __slots__ = ()

@@ -1,4 +1,5 @@
-"""Holds the store's tables and indexes. It implements every lookup of `view.StoreView`, and the only way to change a row.
+"""Holds the store's tables and indexes. This module implements every lookup of `view.StoreView`, and is the only place
+where rows are changed.
 
 Rows change only through the `_put_*(before, after)` methods, which update each index incrementally, so the cost depends
 only on the change. Indexes hold IDs rather than objects, so a status report replaces one entry in one table and touches
@@ -87,7 +88,7 @@ class StoreTables:
         return None if use is None else use.revision
 
     def spec_of(self, task: Task) -> ServiceSpec | None:
-        """Return the spec that the task was created from. It exists for as long as the task does."""
+        """Return the spec that the task was created from. The spec is kept for as long as the task exists."""
         lineage = self._lineages.get(task.service_id)
         use = None if lineage is None else lineage.get_entry(task.revision)
         return None if use is None else use.revision.spec
@@ -308,7 +309,9 @@ class StoreTables:
             pending.clear()
 
     def _return_to_pending(self, id: TaskId) -> None:
-        """Handle an `Update` that moves a status backward. No planner does this, so a pass over all tasks is acceptable."""
+        """Return a task to the pending index after an `Update` has moved its status backward. No planner does this, so
+        the cost of scanning all tasks is acceptable.
+        """
         pending = {*self._pending, id}
         self._pending.clear()
         # Rebuild the dict to keep the pending tasks in order of creation, as they are after a restore.
@@ -398,9 +401,9 @@ class StoreTables:
 
 
 def _get_task_usage_flags(task: Task) -> tuple[bool, bool]:
-    """Return whether a task on a node is active, and whether it holds its reservations.
+    """Return (is active, holds its reservations) for a task on a node.
 
-    Either can be true only from ASSIGNED through RUNNING.
+    Both flags are False unless the task's state is between ASSIGNED and RUNNING.
     """
     holds = PENDING < task.status.state <= RUNNING
     return holds and task.desired <= COMPLETE, holds

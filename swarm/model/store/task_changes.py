@@ -16,7 +16,9 @@ _copy_with_running_at = make_copier(TaskStatus, "running_at")
 
 
 def validate_new_task(task: Task, *, exists: bool, service: bool, revision: bool) -> TransactionRefusal | None:
-    """Return the refusal for a new task, given whether it, its service and its revision exist, or None if it is valid."""
+    """Return the reason for refusing a new task, or None if it is valid. The flags `exists`, `service` and `revision`
+    say whether the task, its service and its revision are already stored.
+    """
     if exists:
         return make_exists_refusal(Kind.TASK, task.id)
     if not service:
@@ -34,7 +36,9 @@ def validate_new_task(task: Task, *, exists: bool, service: bool, revision: bool
 
 
 def validate_assignment(change: Assign, task: Task | None, node: Node | None) -> TransactionRefusal | None:
-    """Return the refusal for an assignment, given its stored task and node, or None if it is valid."""
+    """Return the reason for refusing an `Assign` change, or None if it is valid. `task` and `node` are the stored
+    objects that the change refers to.
+    """
     id = change.task_id
     if task is None:
         return TransactionRefusal(RefusalCode.NOT_FOUND, Kind.TASK, id, f"task {id} no longer exists")
@@ -50,7 +54,9 @@ def validate_assignment(change: Assign, task: Task | None, node: Node | None) ->
 
 
 def apply_assignment(before: Task, change: Assign, node_id: NodeId, index: Version) -> Task:
-    """Return the task assigned to the node. `node_id` is the stored node's own string object, so that tasks share it."""
+    """Return a copy of the task that is assigned to the node. Pass the stored node's own ID string as `node_id`, so
+    that all of the node's tasks share one string object.
+    """
     reason = change.reason if change.reason is not None else before.reason
     return copy_with_assignment(before, node_id, change.status, change.generic, reason, index)
 

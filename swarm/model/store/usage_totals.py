@@ -21,7 +21,7 @@ _EMPTY_MAPPING: Mapping[Any, Any] = MappingProxyType({})
 
 
 class RevisionEntry:
-    """A stored revision, with the reservations of each of its tasks and the number of tasks that reference it."""
+    """A stored revision, together with its per-task resource reservations and the number of tasks that reference it."""
 
     __slots__ = ("host_ports", "memory_bytes", "nano_cpus", "number", "reserves", "revision", "tasks")
 
@@ -63,7 +63,7 @@ class NodeTaskTotals:
 
     @property
     def generic_amounts(self) -> Mapping[str, int]:
-        """The amount held of each kind of generic resource, including named items."""
+        """The amount of each kind of generic resource that the node's tasks hold, including named items."""
         return _EMPTY_MAPPING if self._generic is None else self._generic
 
     @property

@@ -73,7 +73,9 @@ _KIND_BY_CLASS: dict[type, Kind] = {
 }
 
 _IMMUTABLE_KIND_HINTS = {Kind.REVISION: "a new revision", Kind.FILE: "the next version", Kind.NETWORK: "a new network"}
-"""The immutable kinds, each with the object to create instead, as worded in the error message."""
+"""A map from each immutable kind of object to the text with which the error message suggests what to create instead of
+updating.
+"""
 
 
 def get_kind(object: StoreObject) -> Kind:
@@ -90,7 +92,9 @@ class TransactionRefusedError(Exception):
 
 
 class TransactionValidator:
-    """A validator that resolves one transaction's changes without writing. If all pass, `transitions` holds what to store."""
+    """Validates the changes of one transaction without writing to the store. If every change is valid, `transitions`
+    holds the updates to apply.
+    """
 
     __slots__ = ("_index", "_names", "_overlay", "_ports", "_revision_task_deltas", "_tables", "records", "transitions")
 
@@ -239,7 +243,7 @@ class TransactionValidator:
         self._names[name] = service.id
 
     def _check_virtual_ip_numbers(self, service: Service) -> None:
-        """Refuse the service if another service has the same number on one of its networks."""
+        """Refuse the service if another service already has the same virtual IP host number on one of its networks."""
         made = [it.id for it in self._overlay.values() if isinstance(it, Service)] if service.numbers else []
         for key, number in service.numbers.items():
             holder = self._tables.networks.get_virtual_ip_owners(key).get(number)
@@ -286,9 +290,10 @@ class TransactionValidator:
                 raise _make_refusal_error(RefusalCode.NOT_FOUND, it.kind, it.id, text)
 
     def _check_all_consumers_seen(self, file: ClusterFile) -> None:
-        """Refuse a new secret or config version if its author has not seen every service that uses the name.
+        """Refuse a new version of a secret or config if it was prepared without knowledge of every service that uses
+        that secret or config.
 
-        A service that the author has missed would keep the old content.
+        A service that was missed would keep the old content.
         """
         # A new file's `version` is the store version that its author read. 0 disables the check.
         if not file.version:

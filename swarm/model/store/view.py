@@ -70,7 +70,7 @@ class StoreView(Protocol):
         ...
 
     def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
-        """Return the task's spec if it is the only task of an existing service, and otherwise None."""
+        """Return the task's spec if the task's service exists and has no other tasks. Otherwise, return None."""
         ...
 
     def get_service_by_name(self, name: str) -> Service | None:
@@ -94,7 +94,9 @@ class StoreView(Protocol):
         ...
 
     def get_task_change_count(self, id: ServiceId) -> int:
-        """Return a counter that changes whenever one of the service's tasks does, for readers that span several turns."""
+        """Return a counter that changes whenever one of the service's tasks changes. Code that reads the tasks over
+        several actor turns can use it to detect changes in between.
+        """
         ...
 
     def list_services_with_tasks(self) -> Collection[ServiceId]:
@@ -121,7 +123,7 @@ class StoreView(Protocol):
         ...
 
     def dump(self) -> list[StoreObject]:
-        """Return all objects, each after those it references, as `Store.restore` expects. Later changes do not affect
-        the list.
+        """Return all objects in the order that `Store.restore` expects, with each object after the objects that it
+        references. Later changes to the store do not affect the list.
         """
         ...

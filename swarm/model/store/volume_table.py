@@ -43,15 +43,17 @@ class VolumeTable:
         self._templated_consumers: ConsumerIndex[str] = {}
         """The subset of `_consumers` whose mount source has placeholders."""
         self._consumers_by_name_stem: ConsumerIndex[str | None] = {}
-        """The revisions with placeholders, by their volume names without digits. The key is None if a template may
-        yield any name.
+        """The revisions whose volume names contain placeholders, indexed by the expanded name with its digits removed.
+        The key is None if a template may expand to any name.
         """
         self._slotted_consumers_by_name_stem: ConsumerIndex[str | None] = {}
-        """The index used instead of `_consumers_by_name_stem` for a revision whose templates all include the slot
-        number in the name.
+        """An index like `_consumers_by_name_stem`, for revisions in which every templated volume name includes the slot
+        number. Such revisions are listed only here.
         """
         self._sidecar_consumers: ConsumerIndex[str] = {}
-        """The sidecar revisions that mount volumes, by the lowercase name of the service whose network they share."""
+        """The revisions of sidecar services that mount volumes. They are indexed by the lowercase name of the service
+        whose network the sidecar shares.
+        """
         self.of_drivers = CsiVolumeTable()
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -71,16 +73,16 @@ class VolumeTable:
         return self._consumers.get(source, {}).values()
 
     def list_consumer_services(self, *sources: str) -> list[ServiceId]:
-        """Return the sorted IDs of the services with a stored revision that mounts one of `sources`. Some may have been
-        removed.
+        """Return the sorted IDs of the services that have a stored revision that mounts one of `sources`. The result
+        may include removed services.
         """
         return sorted({revision.service_id for source in sources for revision in self.get_consumers(source)})
 
     def find_candidates(self, name: str) -> dict[ServiceId, set[Slot] | None]:
-        """Return the services that may mount this volume, sorted by ID, each with its candidate slots, or None for all
-        slots.
+        """Return the services that may mount this volume, sorted by ID. Each service maps to the slots that may mount
+        it, or to None if any slot may.
 
-        The result is a superset, which avoids expanding the templates of every slot in the cluster.
+        The result may contain false positives, which avoids expanding the templates of every slot in the cluster.
         """
         stem = strip_digits(name)
         found: dict[ServiceId, set[Slot] | None] = {

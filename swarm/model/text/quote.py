@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 QUOTED_LENGTH_MAX = 60
-"""The maximum number of characters shown. It is enough to locate the text, and several such texts fit on a screen."""
+"""The maximum number of characters of user input that an error message quotes. This is enough to locate the input, and
+short enough for several messages to fit on a screen.
+"""
 
 
 def quote_input(text: str) -> str:

@@ -27,7 +27,7 @@ from swarm.model.text.quote import quote_input, truncate_input
 TemplateValue: TypeAlias = "str | bool | Mapping[str, TemplateValue]"
 
 LookupTables: TypeAlias = "Mapping[str, Mapping[str, str]]"
-"""A map from each lookup function's name to the values that it returns for each key."""
+"""A map from the name of each template lookup function, such as `env`, to the table of keys and values that it looks up."""
 NO_TABLES: LookupTables = {}
 ENV_FUNCTION_NAME = "env"
 
@@ -44,9 +44,11 @@ LISTED_NAMES_MAX = 20
 """The maximum number of valid names that an error message lists for an unknown name."""
 
 EXPANSION_STEPS_MAX = 30_000
-"""The step budget of one expansion on a node. A step is a placeholder, token or escape: a few microseconds."""
+"""The maximum number of steps in one template expansion on a node. A step processes one placeholder, token or escape,
+and takes a few microseconds.
+"""
 CHARACTERS_PER_STEP = 16
-"""The number of characters scanned between the braces that count as one additional step."""
+"""The number of characters inside a placeholder's braces that are charged as one additional step of the expansion budget."""
 EXPANSION_CHARACTERS_MAX = 4 << 20
 """The number of characters that one expansion's placeholders may read and build. Other text is not counted.
 
@@ -54,7 +56,8 @@ This is twice what Linux accepts as the arguments and environment of a process, 
 """
 
 _PLACEHOLDER_REST_PATTERN = re.compile(r"""(?:[^"`}]|"(?:[^"\\]|\\.)*"|`[^`]*`|\}(?!\}))*\}\}""", re.DOTALL)
-"""The pattern for the rest of a placeholder. Its alternatives start with different characters, so a failed match is linear.
+"""Matches the rest of a placeholder after the opening `{{`. The alternatives start with different characters, so a
+failed match takes linear time.
 """
 _WHITESPACE_PATTERN = re.compile(r"\s*")
 
@@ -90,7 +93,9 @@ class ExpansionBudget:
             raise TemplateLimitError(f"the placeholders are too many or too long: the limit is {self.steps_max} steps")
 
     def charge_characters(self, count: int) -> None:
-        """Account for a text that is about to be used. Raises `TemplateLimitError` if it exceeds the budget."""
+        """Charge `count` characters to the budget before the text is used. Raises `TemplateLimitError` if the budget is
+        exceeded.
+        """
         self.characters += count
         if self.characters > self.characters_max:
             raise TemplateLimitError(f"the placeholders expand to more than {self.characters_max} characters")
@@ -276,8 +281,8 @@ class _PlaceholderEvaluator:
         return found
 
     def charge(self, value: TemplateValue) -> TemplateValue:
-        """Charge the budget for the length of a looked-up value, which is the cost of comparing or copying it, and
-        return it.
+        """Charge the length of `value` to the expansion budget, and return `value`. The length represents the cost of
+        comparing or copying the value.
         """
         if isinstance(value, str):
             self.budget.charge_characters(len(value))
@@ -408,7 +413,9 @@ def _make_lookup_function(table: str) -> Callable[[_PlaceholderEvaluator, list[T
 def _make_comparison_function(
     name: str, compare: Callable[[str, str], bool]
 ) -> Callable[[_PlaceholderEvaluator, list[TemplateValue]], TemplateValue]:
-    """Return a template function that compares its first string with the others, and is true if any comparison holds."""
+    """Return a template comparison function. The function compares its first argument with each remaining argument, and
+    returns true if any comparison holds.
+    """
 
     def evaluate(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         texts = [operand for operand in operands if isinstance(operand, str)]

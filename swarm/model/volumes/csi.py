@@ -32,7 +32,9 @@ class CsiClaim:
     hostname: str
     """The node's hostname, kept for display because the node may have left the cluster."""
     node_name: str
-    """The plugin's ID for the node. It is stored because a detach call without it means "detach from all nodes"."""
+    """The CSI plugin's ID for the node. It is stored because a detach call without a node ID would detach the volume
+    from all nodes.
+    """
     step: CsiClaimPhase = CsiClaimPhase.ATTACHING
     context: Labels = field(factory=dict, hash=False, repr=False)
     """The publish context that the plugin returned for mounting the volume on this node. It may contain credentials."""
@@ -47,7 +49,9 @@ class CsiCall:
     """A call to the CSI plugin for a volume, which one node is making or is about to make."""
 
     ticket: str
-    """The call's unique token. The next call starts only after this one has returned or can no longer be made."""
+    """A token that uniquely identifies the call. The volume's next call starts only after this call has returned or can
+    no longer be made.
+    """
     node_id: NodeId
     """The node that makes the call."""
     claim: NodeId = NO_NODE
@@ -59,14 +63,18 @@ class VolumeOwner:
     """The service slot that owns a volume from a volume group."""
 
     service: str
-    """The service's case-folded name, so that a recreated service gets its volumes back."""
+    """The service's case-folded name. Ownership is by name so that a service that is removed and recreated gets its
+    volumes back.
+    """
     slot: Slot
     node_id: NodeId = NO_NODE
-    """The node, for a global service, which owns one volume per node. Otherwise empty."""
+    """The node's ID if the service is global, since a global service owns one volume per node. Empty for other services."""
 
 
 def make_volume_owner(spec: ServiceSpec, slot: Slot, node_id: NodeId) -> VolumeOwner:
-    """Return the owner of the volumes that a task of this service uses in this slot or on this node."""
+    """Return the `VolumeOwner` for a task of this service. The owner is identified by the task's slot or, for a global
+    service, by its node.
+    """
     return VolumeOwner(spec.name.casefold(), slot, node_id if isinstance(spec.mode, Global | GlobalJob) else NO_NODE)
 
 
@@ -95,7 +103,8 @@ class CsiVolume:
     created_at: Instant = Instant(0.0)
     version: Version = Version(0)
     owners: tuple[VolumeOwner, ...] = ()
-    """The slots that own this volume of a group, even while they have no running task.
+    """The service slots to which this volume has been assigned from its volume group. A slot remains an owner even
+    while it has no running task.
 
     There is one owner, unless several tasks may share the volume. Another service may get the volume once the owners'
     service is removed.

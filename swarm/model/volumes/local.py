@@ -13,27 +13,33 @@ from swarm.model.volumes.replicas import NO_REPLICATION, ReplicationState
 
 @frozen(weakref_slot=False)
 class VolumePrimary:
-    """A node that holds a primary directory of a volume, which tasks use."""
+    """A node that holds a volume's primary directory, which is the directory that tasks mount."""
 
     node_id: NodeId
-    """The node's ID. Empty if markers prove that the generation exists, but no node has reported its primary."""
+    """The node's ID. Empty if on-disk markers show that this generation of the data exists, but no node has reported
+    holding its primary directory.
+    """
     hostname: str = ""
     """The node's hostname, kept for display because the node may have left the cluster."""
     is_given_up: bool = False
     """Whether the node was forcibly removed, or an operator has fenced it."""
     generation: Generation | None = None
-    """The generation that the marker must have before a task starts. None on nodes without markers, and before adoption."""
+    """The generation that the directory's marker must record before a task may start. None if the node does not use
+    markers, or if the existing directory has not been adopted yet.
+    """
     promotion: VolumePromotion | None = None
-    """The pending promotion, which is set until the node reports a primary of `generation`."""
+    """The pending promotion of a directory to primary. It stays set until the node reports a primary directory with
+    `generation`.
+    """
     is_extra: bool = False
-    """Whether this primary started empty when a service scaled up. A single-replica service never uses it while the
-    original exists.
+    """Whether this primary directory was created empty when a service scaled up. A service with one replica never uses
+    it as long as the original primary exists.
     """
 
 
 @frozen(weakref_slot=False)
 class VolumeMove:
-    """A move of a volume's data to another node that is in progress."""
+    """An in-progress move of a volume's data to another node."""
 
     source: NodeId
     target: NodeId
@@ -44,16 +50,18 @@ class VolumeMove:
     error: str = ""
     """The error that currently blocks the move, if any."""
     is_drain: bool = False
-    """Whether a drain of the source started the move. If the drain ends before the tasks have stopped, the move is
-    canceled.
+    """Whether the move was started by draining the source node. If the drain ends before the tasks have stopped, the
+    move is canceled.
     """
     is_whole: bool = False
-    """Whether the target has the final changes, and is waiting for those of the volumes that are used with this one."""
+    """Whether the target node has received this volume's final changes. If so, it is waiting for the final changes of
+    the other volumes that the same tasks mount.
+    """
     successor: str = ""
     """The token of the generation that starts when the data arrives. Empty for a move that an earlier release started."""
     deadline: Instant = NEVER
-    """The time at which the move is aborted so that the service restarts on the source. Set when its tasks are told to
-    stop.
+    """The deadline after which the move is aborted and the service restarts on the source node. It is set when the
+    service's tasks are told to stop.
     """
 
 
@@ -65,12 +73,16 @@ class VolumeMoveFailure:
     error: str
     at: Instant
     count: int = 1
-    """The number of consecutive aborted moves. A drain backs off after each, because every attempt stops the service."""
+    """The number of consecutive aborted moves. A drain backs off after each aborted move, because every attempt stops
+    the service.
+    """
 
 
 @frozen(weakref_slot=False)
 class AwaitedNode:
-    """A node that held the volume's primary or a replica when the backup was made, and has not reported since the restore."""
+    """A node that has not reported since the cluster was restored from a backup. When the backup was made, the node
+    held the volume's primary directory or a replica.
+    """
 
     node_id: NodeId
     hostname: str
@@ -81,8 +93,8 @@ class AwaitedNode:
 
 @frozen(weakref_slot=False)
 class RestoreVerification:
-    """A pending check after a restore from a backup, when nodes may have newer data than the store. No task starts
-    meanwhile.
+    """A pending check of a volume after the cluster was restored from a backup. It is needed because nodes may have
+    newer data than the restored store knows of. No task that uses the volume starts until the check completes.
     """
 
     awaited: tuple[AwaitedNode, ...] = ()
@@ -124,15 +136,19 @@ class Volume:
     move_failure: VolumeMoveFailure | None = None
     deletions: tuple[DirectoryDeletion, ...] = ()
     is_unlisted: bool = False
-    """Whether only `directories` is known, because the volume was removed or nodes reported one that the store never had.
+    """Whether the object exists only to track leftover `directories`. This happens if the volume was removed, or if
+    nodes report a volume that was never in the store.
 
-    Commands do not show such a volume. It is listed again when a service uses it, and deleted with its last directory.
+    Commands do not show an unlisted volume. It is listed again when a service uses it, and it is deleted along with its
+    last directory.
     """
     removed_id: str = ""
-    """The volume ID at the time of `swarm volume rm`, which permits an empty start. Empty if the volume was not removed."""
+    """The ID that the volume had when it was removed with `swarm volume rm`, or empty if it was not removed. If set,
+    tasks may start with a new, empty volume.
+    """
     changed_at: Instant = NEVER
-    """The time at which the last update was proposed, used for its events. The store actor sets it once the volume has
-    markers.
+    """The time at which the last update to the volume was proposed, used as the timestamp of its events. The store
+    actor sets it only once the volume has on-disk markers.
     """
 
     @property

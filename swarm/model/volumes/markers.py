@@ -1,4 +1,5 @@
-"""Identifies a volume's data through generations, the markers that nodes keep on disk, and the nodes' reports of them.
+"""Defines the types that identify a volume's data: generations, the markers that nodes keep on disk, and the nodes'
+reports of those markers.
 
 The store can be wrong about where data is: it may have been restored from a backup, and a hostname may now belong to a
 new disk. Each directory of a volume therefore has a marker that records what it holds. The rules are in
@@ -49,7 +50,9 @@ class Generation:
         return other.token in self.ancestors
 
     def has_all_writes_of(self, other: Generation | None, snapshot: str = "") -> bool:
-        """Return whether this generation's primary holds every write of `other`, or at least of that snapshot of it."""
+        """Return True if this generation's primary directory contains every write of the generation `other`. If
+        `snapshot` is given, it is enough to contain the writes up to that snapshot.
+        """
         if snapshot and snapshot in self.includes:
             return True
         return other is not None and (other.token == self.token or other.token in self.includes)
@@ -86,20 +89,24 @@ def _truncate_generation_history(entries: Iterable[str]) -> tuple[str, ...]:
 
 
 class DirectoryRole(StrEnum):
-    """The role of a volume's directory. The first four are stored in markers; the others are only reported."""
+    """The role of a volume's directory. PRIMARY, REPLICA, INCOMING and SUPERSEDED are stored in on-disk markers. The
+    other roles appear only in nodes' reports.
+    """
 
     PRIMARY = "primary"
     """The directory that tasks may use. A node writes this role only for a generation that the store has committed."""
     REPLICA = "replica"
     """A complete, flushed snapshot of a primary."""
     INCOMING = "incoming"
-    """Complete data that a move or failover has put in place, and that is not the primary yet."""
+    """A directory with complete data from a move or failover, which has not been promoted to primary yet."""
     SUPERSEDED = "superseded"
     """A former primary, or any quarantined data."""
     UNMARKED = "unmarked"
     """The engine has the volume, but it has no marker: an earlier release or a user created it."""
     OPAQUE = "opaque"
-    """The engine has the volume, but the daemon cannot mark it: it is not root, or the volume has a driver or options."""
+    """The engine has the volume, but the daemon cannot write a marker for it. Either the daemon is not root, or the
+    volume has a driver or options.
+    """
     UNREADABLE = "unreadable"
     """The volume's directory could not be read. The store keeps the generation that the node reported earlier."""
 
@@ -148,7 +155,9 @@ class VolumeDirectory:
 
     @property
     def location(self) -> str:
-        """The name that identifies the directory among the volume's directories on its node. Empty for the mounted path."""
+        """The name that distinguishes this directory from the volume's other directories on the same node. Empty for
+        the directory that containers mount.
+        """
         return "" if self.is_mounted_path else self.set_aside_as or self.marker.snapshot
 
     @property
@@ -161,11 +170,15 @@ class PromotionSource(StrEnum):
     """The source from which a node takes the data of a new primary."""
 
     NEW = "new"
-    """First use on this node: unmarked data if there is any, otherwise an empty directory. Never displaces a primary."""
+    """The volume is used on this node for the first time. Existing data without a marker is adopted; otherwise the
+    directory starts empty. An existing primary is never replaced.
+    """
     UNMARKED = "unmarked"
-    """The mounted path, which must exist without a marker."""
+    """The directory that containers mount. It must already exist and must not have a marker."""
     DIRECTORY = "directory"
-    """The directory at `VolumePromotion.location`, whose generation or successor must have `VolumePromotion.token`."""
+    """The directory at `VolumePromotion.location`. The token of its generation or of its successor must equal
+    `VolumePromotion.token`.
+    """
     EMPTY = "empty"
     """An empty directory. Any existing data in its place is quarantined."""
 

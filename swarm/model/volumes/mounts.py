@@ -1,4 +1,4 @@
-"""Classifies a container's mounts: which hold an application's own data, and which are tied to one node."""
+"""Classifies a container's mounts by whether they hold application data and whether they tie the container to one node."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def is_writable_data_mount(mount: Mount) -> bool:
 
 
 def is_data_path(path: str) -> bool:
-    """Return True if a host path may hold one application's data, unlike shared sockets, devices, configuration and logs."""
+    """Return True if a host path may hold an application's own data. Return False for shared paths such as sockets,
+    devices, configuration and logs.
+    """
     found = PurePosixPath(path)
     return str(found) not in _SHARED_DIRECTORIES and not any(found.is_relative_to(each) for each in _SYSTEM_DIRECTORIES)
 
@@ -82,7 +84,9 @@ def parse_volume_group(source: str) -> str:
 
 
 def find_csi_mounts(spec: ServiceSpec) -> dict[str, bool]:
-    """Map each CSI volume that the tasks mount, by name or as `group:NAME`, to whether any of its mounts is writable."""
+    """Return the CSI volumes that the service's tasks mount. Each key is a volume name or `group:NAME`, and its value
+    is True if any mount of that volume is writable.
+    """
     runtime, found = spec.task.runtime, dict[str, bool]()
     for mount in runtime.mounts if type(runtime) is ContainerSpec else ():
         if mount.type is MountType.CLUSTER:
@@ -117,17 +121,21 @@ def has_only_slot_and_service_placeholders(source: str) -> bool:
 
 
 def strip_digits(name: str) -> str:
-    """Return the name without its digits. The result is the same for all slots of a plain template."""
+    """Return the volume name with its digits removed. For a simple template such as `data-{{.Task.Slot}}`, the result
+    is the same for all slots.
+    """
     return _DIGITS_PATTERN.sub("", name)
 
 
 def is_slot_in_volume_name(source: str) -> bool:
-    """Return whether each name that a source yields contains the number of its slot."""
+    """Return True if every volume name that the mount source expands to contains the task's slot number."""
     return _SLOT_PLACEHOLDER_PATTERN.search(source) is not None and has_only_slot_and_service_placeholders(source)
 
 
 def find_candidate_slots(name: str) -> set[Slot]:
-    """Return a superset of the slots that this volume name can belong to, if its source `is_slot_in_volume_name`."""
+    """Return the slots that a volume with this name could belong to, possibly with false positives. The result is valid
+    only if `is_slot_in_volume_name` is True for the volume's mount source.
+    """
     # The slot number may adjoin other digits, as in `pg17{{.Task.Slot}}`.
     return {
         Slot(int(digits[start : start + length]))

@@ -27,7 +27,7 @@ REMOUNT_FLAGS = frozenset({
     "bind", "rbind", "move", "remount", "private", "rprivate", "shared", "rshared", "slave", "rslave", "unbindable",
     "runbindable",
 })  # fmt: skip
-"""The mount options with which mount(2) ignores the file system type, and works on paths of the node."""
+"""The mount options that make mount(2) ignore the file system type and operate on the node's own paths instead."""
 _NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3"})
 _NFS_VERSION_PATTERN = re.compile(r"(?:nfs)?vers=")
 _DEFAULT_NFS_VERSION_OPTION = "nfsvers=4"
@@ -68,7 +68,9 @@ def is_share(mount: Mount) -> bool:
 
 
 def find_share_credentials_problem(mount: Mount, files: Iterable[FileReference]) -> str:
-    """Return an error message if the service lacks the secret with the share's credentials, or an empty string."""
+    """Return an error message if the service does not reference the secret that holds the share's credentials.
+    Otherwise, return an empty string.
+    """
     name = mount.driver_options.get(CREDENTIALS_OPTION)
     if name is None or not is_share(mount) or _find_secret(name, files) is not None:
         return ""

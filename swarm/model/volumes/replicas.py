@@ -12,7 +12,9 @@ REPLICATION_INTERVAL_MIN_S = 10.0
 """The minimum number of seconds between replication rounds. Each round pauses the service."""
 VOLUME_REPLICAS_MAX = 3
 DEFAULT_REPLICA_AGE_MAX_S = 3600.0
-"""The default limit for the age of a replica in an automatic failover, unless three intervals are longer."""
+"""The default maximum age of a replica for automatic failover, in seconds. If three replication intervals are longer
+than this, that duration is used instead.
+"""
 
 
 class FailoverPolicy(StrEnum):
@@ -33,7 +35,9 @@ class ReplicationPolicy:
     every_s: float = 300.0
     on_loss: FailoverPolicy = FailoverPolicy.WAIT
     max_age_s: float | None = None
-    """The maximum age of a replica for automatic failover, measured when the primary node was lost. None for the default."""
+    """The maximum age in seconds that a replica may have had when the primary node was lost and still be used for
+    automatic failover. None selects the default.
+    """
 
     @property
     def effective_max_age_s(self) -> float:
@@ -62,7 +66,9 @@ class ReplicationRound:
     source: NodeId
     target: NodeId
     ticket: str = field(repr=False)
-    """The transfer token that the target presents to the source. Afterward, it becomes the ID of the replica's snapshot."""
+    """The transfer token that the target node presents to the source node. After the transfer, the token becomes the
+    snapshot ID of the new replica.
+    """
     base: str = ""
     """The snapshot ID of the target's previous replica. Only the changes since that snapshot are sent."""
     began_at: Instant = Instant(0)
@@ -72,7 +78,7 @@ class ReplicationRound:
 
 @frozen(weakref_slot=False)
 class VolumeFailover:
-    """A failover in progress, in which a replica replaces a volume whose primary node is lost."""
+    """An in-progress failover, which replaces a volume with one of its replicas because the primary node is lost."""
 
     node_id: NodeId
     """The node that holds the replica."""
@@ -86,7 +92,7 @@ class VolumeFailover:
 
 @frozen(weakref_slot=False)
 class LostVolumeData:
-    """The data that a lost node held when a replica replaced its volume. This data is never merged or overwritten."""
+    """The volume data that remained on a lost node after a failover to a replica. This data is never merged or overwritten."""
 
     node_id: NodeId
     hostname: str
@@ -100,7 +106,9 @@ class LostVolumeData:
 
 @frozen(weakref_slot=False)
 class ReplicationFailure:
-    """An abandoned replication round. The next round waits for the full interval, because each one pauses the service."""
+    """A record of an abandoned replication round. The next round still waits for the full interval, because every round
+    pauses the service.
+    """
 
     error: str
     at: Instant

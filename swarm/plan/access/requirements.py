@@ -21,7 +21,7 @@ from swarm.plan.images.access import find_image_refusal
 
 
 def build_access_context(view: StoreView, user: User, service: ServiceSpec | None = None) -> AccessContext:
-    """Return the cluster facts that the allow-list needs, from this user's point of view."""
+    """Return the cluster state that the spec allow-list needs in order to evaluate this user's request."""
     cluster_ports = _find_cluster_ports(view) if service is not None and service.ports else set()
 
     def is_attachable(name: str) -> bool:
@@ -43,7 +43,7 @@ def build_access_context(view: StoreView, user: User, service: ServiceSpec | Non
 
 
 def _find_cluster_ports(view: StoreView) -> set[int]:
-    """Return the ports that this cluster uses in place of the default ones."""
+    """Return the custom port numbers that this cluster uses instead of its default ports."""
     found = {network.port for network in view.networks.all()}
     found.add(0 if view.cluster is None else view.cluster.settings.data_path_port)
     found |= {
@@ -53,8 +53,8 @@ def _find_cluster_ports(view: StoreView) -> set[int]:
 
 
 def _is_pool_subnet(view: StoreView, text: str) -> bool:
-    """Return True if a subnet is within the address pools, no larger than automatic subnets, and clear of the nodes'
-    networks.
+    """Return True if the cluster could have allocated this subnet itself. The subnet must lie within the address pools,
+    be no larger than an automatically allocated subnet, and not overlap the nodes' own networks.
     """
     try:
         subnet = IPv4Network(text)
@@ -78,20 +78,23 @@ def _is_in_subnet(address: str, subnet: IPv4Network) -> bool:
 
 
 def find_requirements(view: StoreView, user: User, spec: ServiceSpec) -> list[Requirement]:
-    """Return the privileges and foreign objects that a service requires, whether or not the user has host privileges.
-    Objects in the user's own stacks are left out.
+    """Return the privileges that a service requires and the objects of other stacks that it uses.
+
+    Privileges are included even if the user has them. Objects in the user's own stacks are omitted.
     """
     found = SPEC_ALLOW_LIST.find_requirements(spec, build_access_context(view, user, spec))
     return [*drop_owned_requirements(user, found), *_iter_inherited_privileges(view, spec)]
 
 
 def drop_owned_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
-    """Return the requirements except those that the user meets by owning the name."""
+    """Return `requirements` without the ownership requirements for objects that the user owns."""
     return [one for one in requirements if one.privilege is not None or not owns_name(user, one.name)]
 
 
 def drop_permitted_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
-    """Return the requirements that the user meets neither by ownership nor by having host privileges."""
+    """Return the requirements that the user does not meet. A user meets a requirement by owning the object or by having
+    host privileges.
+    """
     if user.access is UserRole.ADMIN:
         return []
     return [one for one in drop_owned_requirements(user, requirements) if one.privilege is None or not user.has_power]
@@ -130,13 +133,14 @@ def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
 def find_new_requirements(
     view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None
 ) -> list[Requirement]:
-    """Return the requirements of `spec` that the user does not meet and that `old_spec` did not already have."""
+    """Return the requirements that `spec` adds compared with `old_spec`, omitting those that the user meets."""
     required = drop_permitted_requirements(user, find_requirements(view, user, spec))
     return subtract_granted(required, find_requirements(view, user, old_spec) if old_spec and required else ())
 
 
 def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceSpec) -> str:
-    """Return an option that an admin removed and that rolling back to `earlier` would restore, or "" if there is none.
+    """Return an option that an admin has removed but that a rollback to `earlier` would restore. Return an empty string
+    if there is none.
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """

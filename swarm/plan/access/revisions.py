@@ -1,4 +1,4 @@
-"""Decides whether a user may create a revision, and which confinement it records.
+"""Decides whether a user may create a service revision, and which restrictions (`Confinement`) apply to that revision.
 
 The rules for a deployer without host privileges:
 
@@ -38,7 +38,7 @@ def find_refused_requirements(
 
 
 def find_root_access(view: StoreView, user: User, spec: ServiceSpec) -> list[Requirement]:
-    """Return the root-equivalent privileges that a service has and the user lacks."""
+    """Return the service's requirements that amount to root access on a node and that the user is not permitted to use."""
     return [
         one for one in drop_permitted_requirements(user, find_requirements(view, user, spec)) if one.is_root_equivalent
     ]
@@ -70,10 +70,12 @@ def _may_read_labels(view: StoreView, spec: ServiceSpec) -> bool:
 def choose_confinement(
     view: StoreView, author: User | None, spec: ServiceSpec, old_spec: ServiceSpec | None
 ) -> Confinement | None:
-    """Return the confinement for an authorized revision. `author` is None for an operator on a node.
+    """Return the restrictions to record in a revision that has already been authorized. `author` is None if an operator
+    made the change directly on a node.
 
-    A confined service stays confined when an admin changes it, except for what the admin's spec asks for. Otherwise a
-    routine restart would activate whatever its deployer had prepared.
+    When an admin changes a confined service, it stays confined, and gains only the access that the admin's spec
+    requests. Otherwise, a routine restart by an admin would lift the restrictions on anything that the deployer had
+    prepared.
     """
     if not isinstance(spec.task.runtime, ContainerSpec):
         return None

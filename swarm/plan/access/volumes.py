@@ -18,14 +18,18 @@ from swarm.plan.volumes.colocation import find_colocated_names
 
 
 def find_linked_foreign_volume(view: StoreView, user: User, names: Iterable[str]) -> str:
-    """Return a volume of another stack that is replicated together with these, or an empty string."""
+    """Return the name of another stack's volume that is replicated together with the volumes in `names`, or an empty
+    string if there is none.
+    """
     return min((name for name in find_colocated_names(view, names) if not owns_name(user, name)), default="")
 
 
 def find_newly_replicated_volume(
     view: StoreView, user: User, id: ServiceId, spec: ServiceSpec, old_spec: ServiceSpec | None
 ) -> str:
-    """Return another stack's volume that `spec` would subject to an additional replication rule, or "" if there is none."""
+    """Return the name of another stack's volume that would come under an additional replication rule if `spec` were
+    applied. Return an empty string if there is none.
+    """
     if find_local_volumes(spec) <= (frozenset() if old_spec is None else find_local_volumes(old_spec)):
         return ""
     slots = {Slot(1), *view.slots_of_service(id)}

@@ -19,7 +19,9 @@ AUDIT_BURST_RECORDS: Final = 60
 AUDIT_RECORDS_PER_S: Final = 1.0
 """The number of distinct audit records per second that one user or node may cause after a burst."""
 BACKLOG_RECORDS_MAX: Final = 500
-"""The maximum number of unsent records per principal and retention class. It bounds memory without a leader."""
+"""The maximum number of unsent audit records per principal and retention class. The limit bounds memory use while there
+is no leader.
+"""
 BATCH_RECORDS_MAX: Final = 100
 """The maximum number of records in one Raft entry."""
 BUCKET_SWEEP_THRESHOLD: Final = 1024
@@ -34,7 +36,7 @@ class TokenBuckets:
     burst: float
     rate_per_s: float
     _full_at: dict[str, float] = field(factory=dict)
-    """The time at which each bucket will be full again. A full bucket needs no entry."""
+    """The time at which each token bucket will be full again. Buckets that are already full need no entry."""
     _sweep_at: int = BUCKET_SWEEP_THRESHOLD
 
     def take(self, key: str, now_s: float, tokens: int = 1) -> bool:
@@ -62,7 +64,9 @@ class AuditBacklog:
         return len(self._records)
 
     def add(self, record: AuditRecord) -> CoalescingKey | None:
-        """Add a record regardless of the rate. Return its key, or None if its principal has too many waiting."""
+        """Add an audit record, bypassing the rate limit. Return its coalescing key, or None if its principal already
+        has too many unsent records.
+        """
         key = build_coalescing_key(record)
         if key not in self._records and self._counts.get(record.principal, 0) >= BACKLOG_RECORDS_MAX:
             return None

@@ -19,7 +19,9 @@ class AuditQuery:
     """The filters of an audit query, all of which must match. Names and actions may contain the wildcards `*` and `?`."""
 
     user: str = ""
-    """The user to match: exactly `@anna` or `anna@m1`, or, without `@`, a user, a login on any node, or a node."""
+    """The user filter. A value with `@`, such as `@anna` or `anna@m1`, must match exactly. A value without `@` matches
+    a user name, a login name on any node, or a node name.
+    """
     object: str = ""
     """The object to match: `service/shop_web`, or `shop_web` for any kind. A service also matches its tasks."""
     action: str = ""
@@ -28,7 +30,9 @@ class AuditQuery:
     since: Instant | None = None
     until: Instant | None = None
     limit: int = 0
-    """The maximum number of matches to return, newest preferred, or 0 for no limit."""
+    """The maximum number of matching records to return, or 0 for no limit. If there are more matches, the newest are
+    returned.
+    """
 
 
 def select_records(pages: Iterable[AuditPage], query: AuditQuery) -> Slices[tuple[list[AuditRecord], int]]:

@@ -25,14 +25,18 @@ ID_PREFIX_LENGTH_MIN: Final = 2
 
 
 def resolve_audit_record_names(view: StoreView, record: AuditRecord) -> AuditRecord:
-    """Return the record as it is stored: with names instead of IDs, since the log outlives nodes and services."""
+    """Return the audit record with IDs replaced by names, ready to be stored. Names are used because the audit log
+    outlives nodes and services.
+    """
     user = format_author_name(view, record.author) if record.author else ANONYMOUS_USER
     objects = tuple(dict.fromkeys(_resolve_object_name(view, text) for text in record.objects))
     return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_retention(view, record)))
 
 
 def describe_full_audit_log(view: StoreView, record: AuditRecord) -> str:
-    """Return the reason why this record's request must be refused because the audit log is full, or "" if it may run."""
+    """Return an error message if the record's request must be refused because the audit log is full. Return an empty
+    string if the request may proceed.
+    """
     part = _choose_retention(view, record)
     if part not in USER_PARTITIONS.values():
         return ""
@@ -139,6 +143,8 @@ def _resolve_object_name(view: StoreView, text: str) -> str:
 
 
 def _expand_id_prefix(view: StoreView, kind: Kind, prefix: str) -> str:
-    """Return the full ID if exactly one has this prefix, and otherwise the prefix itself."""
+    """Return the full ID if exactly one object of this kind has an ID that starts with `prefix`. Otherwise, return
+    `prefix` unchanged.
+    """
     found = [*islice(view.find_ids_by_prefix(kind, prefix), 2)] if len(prefix) >= ID_PREFIX_LENGTH_MIN else []
     return found[0] if len(found) == 1 else prefix

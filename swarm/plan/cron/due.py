@@ -17,16 +17,16 @@ from swarm.model.ids import Instant
 from swarm.model.specs import CronSchedule
 
 DUE_TIME_SEARCH_DAYS_MAX = 366 * 40
-"""The number of days to search for the next due time. February 29 falls on a Sunday every 28 years, and occasionally
-after 40.
+"""The number of days to search ahead for a job's next due time. The rarest schedule, February 29 on a given weekday,
+recurs every 28 years and occasionally only after 40.
 """
 CLOCK_FOLD_HOURS_MAX = 3
 """The maximum number of hours by which clocks can go back."""
 TIMESTAMP_MAX = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
 _HOUR_S = 3600
 _LOOKBACK_WINDOWS_S = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
-"""The successively larger look-back windows, in seconds. A frequent schedule is found in the first, so few times are
-examined.
+"""The successively larger windows, in seconds, in which to search backward for a job's last due time. For a frequent
+schedule, the first window suffices, so few due times are examined.
 """
 
 
@@ -74,7 +74,8 @@ def _find_first_due_time_on_day(
 ) -> float | None:
     """Return the first due time on `day` that is later than `after`, or None.
 
-    Hours near a clock change may be out of order, so the search stops only at a normal hour.
+    Local hours near a daylight saving change may not be in chronological order, so the search stops only at an hour
+    that the change does not affect.
     """
     found: list[float] = []
     for hour in hours:
@@ -95,7 +96,9 @@ def _find_first_due_time_on_day(
 
 
 def _resolve_transition_time(times: CronExpression, zone: ZoneInfo, local: datetime) -> Iterator[float]:
-    """Yield the timestamps at which a local time near a clock change is due: none, one or two."""
+    """Yield the timestamps at which a job is due for a local time near a daylight saving change. There may be zero, one
+    or two.
+    """
     first, second = _to_timestamp(local, zone, 0), _to_timestamp(local, zone, 1)
     if not _is_existing_local_time(local, zone, first):
         if times.is_hour_fixed:
@@ -111,7 +114,7 @@ def _to_timestamp(local: datetime, zone: ZoneInfo, fold: int) -> float:
 
 
 def _is_existing_local_time(local: datetime, zone: ZoneInfo, seconds: float) -> bool:
-    """Return True if the local clock ever shows this time, that is, if it does not fall in a gap."""
+    """Return True if this local time exists in the time zone, that is, if it is not skipped when the clocks go forward."""
     return datetime.fromtimestamp(seconds, zone).replace(tzinfo=None) == local
 
 

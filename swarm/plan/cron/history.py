@@ -14,10 +14,14 @@ from swarm.plan.cron.run_status import JobRunOutcome
 
 STILL_RUNNING_SKIP_REASON = "the previous run was still in progress"
 CONCURRENT_RUNS_MAX = 100
-"""The maximum number of concurrent runs of one job. Otherwise a program that hangs would gradually fill the cluster."""
+"""The maximum number of concurrent runs of one job. Without this limit, the runs of a job that hangs would gradually
+fill the cluster.
+"""
 MISSED_DEADLINE_SKIP_REASON = "there was no leader before the deadline"
 LATE_RUN_TOLERANCE_S = 10.0
-"""Seconds within which a run is never considered late, whatever its deadline. The leader may be busy or newly elected."""
+"""The delay in seconds that is always tolerated when starting a scheduled run, even if the run's deadline is shorter.
+The leader may be busy or newly elected.
+"""
 
 
 def handle_due_time(service: Service, schedule: CronSchedule, due_time: Instant, now: Instant) -> Service:
@@ -34,8 +38,8 @@ def handle_due_time(service: Service, schedule: CronSchedule, due_time: Instant,
 def request_run(
     service: Service, overlap: OverlapPolicy, now: Instant, *, started_by: str, due_at: Instant = NEVER
 ) -> Service:
-    """Return the service with a new run. If other runs are in progress, `overlap` decides whether to skip, queue,
-    replace or allow.
+    """Request a new run of the job, and return the updated service. If other runs are in progress, `overlap` decides
+    whether the new run is skipped, is queued, replaces them, or runs alongside them.
     """
     going_on = [run for run in service.runs if run.is_open]
     if going_on and overlap is OverlapPolicy.SKIP:
@@ -70,7 +74,7 @@ def start_queued_run(service: Service, now: Instant) -> Service:
 def finish_run(run: JobRun, outcome: JobRunOutcome, now: Instant) -> JobRun:
     """Return the run marked as completed or failed.
 
-    Its end time may be long past, if there was no leader or an earlier version did not record runs.
+    The run may have ended long before `now`, if the cluster had no leader or if an earlier release did not record runs.
     """
     at = min(max(outcome.last_end, run.started_at) if outcome.last_end else now, now)
     if outcome.failed is None:
@@ -88,7 +92,7 @@ def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
 
 
 def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
-    """Return the service with these runs, keeping only the most recent of the finished ones."""
+    """Return the service with its run history set to `runs`. Of the finished runs, only the most recent are kept."""
     found = list(runs)
     surplus = sum(not run.is_open for run in found) - RUN_HISTORY_MAX
     for run in tuple(found):
@@ -99,8 +103,8 @@ def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
 
 
 def _record_skipped_run(service: Service, due_at: Instant, note: str) -> Service:
-    """Record a skipped run. Consecutive skips for the same reason share one entry, so that they do not evict all other
-    runs.
+    """Record a skipped run. Consecutive skips for the same reason share one history entry, so that they do not push all
+    other runs out of the history.
     """
     last = service.runs[-1] if service.runs else None
     if last is not None and last.state is RunState.SKIPPED and last.note == note:

@@ -28,9 +28,10 @@ from swarm.plan.quarantine import working_on
 from swarm.plan.services.revise import is_job
 
 CLOCK_SETBACK_MAX_S = 2 * 86_400.0
-"""The largest backward clock jump, in seconds, after which scheduled times that were already handled are not run again.
+"""The largest backward clock jump, in seconds, for which job runs that were already handled are not repeated.
 
-A clock that was further ahead than this was wrong, and must not suspend schedules until real time catches up.
+After a larger jump, the earlier clock reading is assumed to have been wrong. Otherwise, schedules would be suspended
+until real time caught up with that reading.
 """
 
 
@@ -41,7 +42,7 @@ class RunsMemory:
     left: dict[ServiceId, int] = field(factory=dict)
     """For each job, the number of tasks that must terminate before its current run can finish. The default is one."""
     aside: frozenset[str] = frozenset()
-    """The IDs of the quarantined jobs, which the planner has crashed on."""
+    """The IDs of the jobs that are quarantined because the planner crashed while processing them."""
     on_nodes: set[ServiceId] = field(factory=set)
     """The global jobs that have a run in progress. Such a run may finish when a node is lost or paused."""
 
@@ -58,8 +59,8 @@ class RunsPlanner:
         return RunsMemory(aside=frozenset(aside)), [service.id for service in view.services() if is_job(service.spec)]
 
     def dirty(self, event: Event, memory: RunsMemory) -> Iterable[str]:
-        """Return the jobs that were created or changed, whose run may have finished with a task, or that may have lost
-        a node.
+        """Return the IDs of the jobs that the event affects. A job is affected if it was created or changed, if a
+        task's change may have finished its run, or if it may have lost a node.
         """
         after = event.after
         if isinstance(after, Node):
@@ -109,7 +110,9 @@ def _get_node_availability(node: Node) -> object:
 
 
 def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, now: Instant) -> Service:
-    """Return the service with a record for a run that a service update started, and with finished runs marked as such."""
+    """Return the service with its run history brought up to date. Add a record for a run that was started by a service
+    update, and mark the runs that have finished.
+    """
     number = service.job_iteration + 1 if service.last_execution else 0
     if number and all(run.number != number for run in service.runs):
         service = history.stop_open_runs(service, now, "the job was changed")
@@ -135,9 +138,9 @@ def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, n
 
 
 def _fail_runs_on_lost_nodes(view: StoreView, service: Service, now: Instant) -> Service:
-    """Return the service with runs marked as failed if they are waiting only for lost or paused nodes.
+    """Mark as failed each run that is waiting only for lost or paused nodes, and return the updated service.
 
-    This is called when another run is about to start, or when none ever will.
+    This function is called when another run is about to start, or when no further run will ever start.
     """
     runs: list[JobRun] = []
     for run in service.runs:
@@ -170,7 +173,9 @@ def _start_due_run(
 
 
 def start_manual_run(view: StoreView, service: Service, now: Instant, started_by: str) -> Service:
-    """Return the service with a run that a user requested, or unchanged if the overlap policy allows no further run now."""
+    """Start a run that a user requested, and return the updated service. Return the service unchanged if the overlap
+    policy does not allow another run now.
+    """
     overlap = OverlapPolicy.SKIP if service.spec.schedule is None else service.spec.schedule.overlap
     free = _fail_runs_on_lost_nodes(view, service, now)
     going_on = [run.state for run in free.runs if run.is_open]

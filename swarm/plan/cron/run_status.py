@@ -26,21 +26,23 @@ class JobRunOutcome:
     lost: int = 0
     """The number of slots that have failed permanently. The other slots continue."""
     away: tuple[NodeId, ...] = ()
-    """The lost or paused nodes whose task has no outcome yet and is making no progress. Only a global job waits for them."""
+    """The lost or paused nodes whose task has no outcome yet and is making no progress. Only the run of a global job
+    waits for such nodes.
+    """
     failed: Task | None = None
     """The task that caused the first slot failure."""
     last_end: Instant = NEVER
     """The time at which the most recently terminated task of the run ended."""
     left_out: tuple[NodeId, ...] = ()
-    """The nodes that would be in `away` but are ignored, because a job without a schedule has no next run to bound the
-    wait.
+    """The lost or paused nodes that the run does not wait for, although they would otherwise be listed in `away`.
 
-    They count again when they return, as new nodes do.
+    A job without a schedule has no next run that would end the wait, so it ignores these nodes. A node that returns is
+    counted again, like a new node.
     """
 
     @property
     def left(self) -> int:
-        """The number of slots that have no outcome yet. Each needs at least one more task to terminate."""
+        """The number of slots that have no outcome yet. In each of these slots, at least one more task must terminate."""
         return max(0, self.total - self.done - self.lost)
 
     @property

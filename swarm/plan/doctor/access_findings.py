@@ -1,4 +1,4 @@
-"""Finds services that run a revision that its deployer would no longer be allowed to create. Pure.
+"""Finds services whose running revision uses settings that its deployer is no longer allowed to use. Pure.
 
 Such a revision was stored by an earlier release with weaker checks, or by a deployer who has since lost host
 privileges. It keeps running until an admin acts.
@@ -22,7 +22,7 @@ from swarm.plan.formatting import format_list
 
 
 def find_excess_privileges(view: StoreView, service: Service) -> Iterator[Finding]:
-    """Yield a finding if the service still has a setting that a deployer added and is no longer allowed to add."""
+    """Yield a finding if the service still has a setting that its deployer is no longer allowed to add."""
     found: Finding | None = None
     former: ServiceSpec | None = None
     for revision in view.revisions_of(service.id):
@@ -46,7 +46,11 @@ def _is_admin(view: StoreView, author: str) -> bool:
 
 
 def _is_admin_forced_update(revision: Revision, previous_spec: ServiceSpec) -> bool:
-    """Return whether an admin forced an update. Planners force updates too, but their names are not those of nodes."""
+    """Return True if the revision is a forced update made by an admin.
+
+    Planners also force updates. An admin is recognized by the revision's author, which is a user or a node ID rather
+    than a planner's name.
+    """
     is_forced = revision.spec.task.force_update > previous_spec.task.force_update
     return is_forced and (USER_PREFIX in revision.author or is_id(revision.author))
 
@@ -76,7 +80,9 @@ def _check_revision_privileges(
 
 
 def _describe_requirement(requirement: Requirement) -> str:
-    """Describe a requirement without naming another stack's secret, because viewers can read findings."""
+    """Describe a requirement for use in a finding. The name of another stack's secret is omitted, because users with
+    read-only access can see findings.
+    """
     if requirement.privilege is None:
         return f"{requirement.option} names another stack's object"
     return f"{requirement.text} needs host privileges ({requirement.privilege.value})"

@@ -20,10 +20,10 @@ from swarm.plan.nodes.root_rotation import has_rotated_certificate
 MANAGER_LAG_ENTRIES_MAX = 1000
 """The number of Raft log entries by which a manager may lag before it is reported. A healthy manager lags by only a few."""
 MANAGER_SUGGESTION_NODES_MIN = 3
-"""The smallest cluster for which more managers are suggested, since a smaller one cannot have three."""
+"""The minimum number of nodes at which the doctor suggests adding managers. A smaller cluster cannot have three managers."""
 ROOT_VALIDITY_MIN_S = 90 * 86400.0
-"""The remaining validity of the root certificate, in seconds, below which it is reported. A rotation may take a day,
-and nodes that are offline have to rejoin.
+"""The minimum remaining validity of the root certificate, in seconds. The doctor reports a certificate that expires
+sooner, because a root rotation may take a day and offline nodes have to rejoin.
 """
 
 

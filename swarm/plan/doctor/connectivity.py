@@ -26,8 +26,8 @@ CONNECTION_REFUSED_TEXT = "refused"
 """The substring of a connection error that shows that the host is reachable but nothing is listening."""
 _TUNNEL_PORTS = ",".join(map(str, TUNNEL_PORTS))
 FAILED_PAIRS_MAX = 20_000
-"""The maximum number of failed pairs that are analyzed in full, which takes about 10 ms. A few faulty nodes cannot
-cause that many.
+"""The maximum number of failed node pairs that are analyzed in full, which takes about 10 ms. A few faulty nodes are
+not enough to reach this limit.
 """
 LOAD_PER_CPU_MAX = 4.0
 """The load per CPU at which replies to probes may arrive too late."""
@@ -44,9 +44,9 @@ class ConnectivityFault:
 
 
 def attribute_connectivity_faults(pairs: Iterable[tuple[NodeId, NodeId]]) -> Iterator[ConnectivityFault]:
-    """Attribute each failed pair to the node that occurs in more failed pairs.
+    """Attribute each failed node pair to whichever of its two nodes is involved in more failures.
 
-    Two nodes that fail only with each other get one fault each, since either may need fixing.
+    If two nodes fail only with each other, both get a fault, since either node may need fixing.
     """
     failed_peers: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
     for one, other in pairs:
@@ -140,7 +140,9 @@ def check_connectivity(
 
 
 def _describe_overload(nodes: Sequence[ExaminedNode]) -> str:
-    """Return a suffix that names overloaded hosts as an alternative cause, or "" if there are none."""
+    """Return a message suffix that names overloaded hosts as another possible cause of the failed probes, or "" if no
+    host is overloaded.
+    """
     busy = [end for end in nodes if end.load >= LOAD_PER_CPU_MAX]
     if not busy:
         return ""
@@ -194,7 +196,9 @@ def check_manager_ports(examined_nodes: Sequence[ExaminedNode]) -> Iterator[Find
 
 
 def _build_manager_port_remedy(manager: ExaminedNode, clients: Sequence[ExaminedNode], problem: str) -> str:
-    """Return the command that opens the manager's port to `clients`, or that shows why nothing is listening on it."""
+    """Return a shell command that opens the manager's port to `clients`. If nothing is listening on the port, return a
+    command that shows why.
+    """
     assert manager.node.manager is not None, "the node must be a manager"
     port = quote_for_shell(manager.node.manager.address.rpartition(":")[2])
     if CONNECTION_REFUSED_TEXT in problem:

@@ -10,7 +10,7 @@ from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
 
 READY_STATE = "ready"
-"""The state of a node that is not waiting for anything."""
+"""The state that a node reports when it is not waiting for anything."""
 
 
 class Check(StrEnum):
@@ -82,8 +82,8 @@ class ProbePeer:
 
     node_id: NodeId
     number: NodeNumber
-    """The peer's node number, or 0 if the two nodes share neither published ports nor a network. In that case only the
-    tunnel is checked.
+    """The peer's node number, or 0 if the two nodes share neither published ports nor a network. If the number is 0,
+    only the encrypted tunnel is checked.
     """
     network: int = 0
     """The number of the network to probe, or 0 for the routing mesh."""
@@ -145,7 +145,7 @@ class KernelSetting:
 
 @frozen
 class MachineFacts:
-    """The measurements that a node takes of its host. A value of 0 means that the system does not report it."""
+    """The measurements that a node takes of its host. A field is 0 if the operating system does not report that value."""
 
     boot_id: str = ""
     """The kernel's boot ID, which is the same for all nodes on a host until it reboots."""
@@ -172,7 +172,8 @@ class MachineFacts:
     missing: tuple[str, ...] = ()
     """The networking tools that are required but not installed."""
     has_engine: bool = True
-    """True if a container engine is or was installed. A host without one runs only plain processes, which is not a problem.
+    """True if a container engine is or was installed. A host without an engine runs only plain processes, which the
+    doctor does not treat as a problem.
     """
     has_firewalld: bool = False
     """True if firewalld rejects packets with its own rules, which iptables rules cannot override."""
@@ -199,8 +200,8 @@ class NodeFacts:
     managers: tuple[ManagerReachability, ...] = ()
     """The reachability of every other manager that the node knows."""
     locked: tuple[NodeId, ...] = ()
-    """The other managers that are waiting for their unlock key. Only managers report this, and it is based on
-    unauthenticated claims.
+    """The other managers that claim to be waiting for their unlock key. The claims are not authenticated. Only managers
+    fill in this field.
     """
 
 
@@ -224,8 +225,9 @@ class ServiceDnsName:
 
 @frozen
 class ServiceFacts:
-    """The results of probing services from a node as a client would: one error per probe, in request order, or "" on
-    success.
+    """The results of probing services from a node, the way a client would reach them.
+
+    There is one result per probe, in request order: an error message, or "" on success.
     """
 
     doors: tuple[str, ...] = ()
@@ -243,7 +245,7 @@ class TimedNodeFacts:
 
     @property
     def ahead_s(self) -> float:
-        """The offset of the node's clock ahead of the leader's, excluding the time that the node spent measuring."""
+        """Seconds by which the node's clock is ahead of the leader's, corrected for the time that the node spent measuring."""
         facts = self.facts
         return ((facts.received_at - self.asked_at) + (facts.answered_at - self.had_at)) / 2
 

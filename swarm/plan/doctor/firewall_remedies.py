@@ -31,7 +31,8 @@ def build_firewalld_trust_command(kind: str, names: Iterable[str]) -> str:
 
 
 def build_allow_commands(packets: str, nodes: Iterable[Node], *, has_firewalld: bool = False) -> str:
-    """Return the commands, one per line, that accept traffic from `nodes` that matches the iptables expression `packets`.
+    """Return firewall commands, one per line, that accept traffic from `nodes`. `packets` is the iptables match
+    expression that selects the traffic.
 
     With firewalld, all traffic from the nodes is accepted instead, which takes one command for any number of ports.
     """

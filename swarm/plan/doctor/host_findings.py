@@ -11,8 +11,8 @@ from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName
 from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
 
 FREE_DISK_BYTES_MIN = 1_000_000_000
-"""The free disk space below which a disk is reported, matching the `SwarmDiskFull` alert rule. On small disks, 10% is
-enough.
+"""The minimum free disk space, in bytes. The doctor reports a disk with less, as does the `SwarmDiskFull` alert rule.
+On a small disk, the threshold is lowered to 10% of its size.
 """
 FREE_SPACE_RATIO_MIN = 0.1
 FREE_INODE_RATIO_MIN = 0.05
@@ -29,15 +29,17 @@ NETWORK_TOOL_PACKAGES = {"ip": "iproute2", "nft": "nftables", "wg": "wireguard-t
 ENCRYPTION_TOOL = "wg"
 """The tool that is needed only for encryption. Networks work without it."""
 _ALLOWED_SYSCTL_PATTERN = re.compile(r"net\.ipv4\.(ip_forward|conf\.swarm[a-z0-9-]*\.rp_filter)", re.ASCII)
-"""Matches the sysctls that a node's report may put into a remedy. Changing others could give root privileges to
-programs on the node.
+"""Matches the names of the sysctls that a remedy may change based on a node's report. Changing any other sysctl could
+give root privileges to programs on the node.
 """
 
 
 @frozen
 class _KernelTableDescription:
-    """The description of a kernel table, the effect of filling it, and the command that enlarges it. `{0}` is twice the
-    current limit.
+    """The texts used to report an almost full kernel table: its description, what happens when it fills up, and the
+    command that enlarges it.
+
+    The placeholder `{0}` is replaced with twice the table's current limit.
     """
 
     name: str

@@ -31,18 +31,21 @@ CLOCK_SKEW_MAX_S = 1.0
 reorders logs and events.
 """
 CLOCKS_FOR_MEDIAN_MIN = 3
-"""The number of clocks needed to use their median. With two, there is no way to tell which is wrong, so the leader's is
-the reference.
+"""The minimum number of clocks for which the median is used as the reference time. With only two clocks there is no way
+to tell which is wrong, so the leader's clock is the reference.
 """
 FINDINGS_PER_NODE_MAX = 50
 """The maximum number of findings for one node."""
 CERTIFICATE_RENEWAL_GRACE_S = 3600.0
-"""Seconds past the latest renewal time before a certificate is reported. Failed renewals are retried once an hour."""
+"""Seconds by which a certificate's renewal may be overdue before the doctor reports it. Failed renewals are retried
+once an hour.
+"""
 ENABLE_WATCHDOG_COMMAND = (
     "ls /dev/watchdog || modprobe softdog; mkdir -p /etc/systemd/system.conf.d; "
     "printf '[Manager]\\nRuntimeWatchdogSec=15\\n' >/etc/systemd/system.conf.d/watchdog.conf; systemctl daemon-reexec"
 )
-"""The shell command that makes systemd feed the hardware watchdog, or the kernel's software watchdog if there is no device.
+"""The shell command that makes systemd send keepalives to the hardware watchdog. If the host has no watchdog device,
+the kernel's software watchdog is used.
 """
 
 
@@ -93,15 +96,18 @@ class NodeBaseline:
     now: Instant
     """The current time by the leader's clock."""
     clock_s: float = 0.0
-    """The offset of the cluster's median clock ahead of the leader's."""
+    """Seconds by which the median of the cluster's clocks is ahead of the leader's clock."""
     is_locked: bool = False
     """True if managers need an unlock key when they start."""
     holders: frozenset[NodeId] = frozenset()
-    """The nodes that run tasks that must never run twice."""
+    """The nodes that run at-most-one tasks, of which two instances must never run at the same time."""
 
 
 def compute_median_clock_offset_s(examined_nodes: Sequence[ExaminedNode]) -> float:
-    """Return the offset of the median clock ahead of the leader's, since the leader's clock may itself be wrong."""
+    """Return the number of seconds by which the median of the nodes' clocks is ahead of the leader's clock.
+
+    The median serves as the reference because the leader's clock may itself be wrong.
+    """
     clocks = sorted(one.answer.ahead_s for one in examined_nodes if isinstance(one.answer, TimedNodeFacts))
     return clocks[(len(clocks) - 1) // 2] if len(clocks) >= CLOCKS_FOR_MEDIAN_MIN else 0.0
 
@@ -170,7 +176,7 @@ def _build_examination_failure_finding(
 
 
 def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
-    """Yield the findings that follow from the node's stored description."""
+    """Yield the findings that are based on the node's description in the store."""
     described = examined_node.node.description
     has_engine = isinstance(examined_node.answer, ExaminationFailure) or examined_node.answer.facts.machine.has_engine
     for kind in described.silent:

@@ -21,8 +21,9 @@ PROBED_PEERS_PER_NODE = 4
 def select_probe_pairs(
     nodes: Collection[NodeId], managers: Collection[NodeId], seed: str, *, all_pairs: bool = False
 ) -> Mapping[NodeId, Sequence[NodeId]]:
-    """Map each node to the nodes that it probes. No pair occurs twice, in either direction. `all_pairs` selects every
-    pair, even in a large cluster.
+    """Map each node to the peers that it should probe. Each pair of nodes occurs at most once, regardless of direction.
+
+    If `all_pairs` is true, every pair is selected, even in a large cluster.
     """
     ring = sorted(nodes, key=lambda id: (blake2b(f"{seed} {id}".encode(), digest_size=8).digest(), id))
     count = len(ring)

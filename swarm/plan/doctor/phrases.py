@@ -7,7 +7,9 @@ from shlex import quote
 from swarm.plan.formatting import truncate_text
 
 NODE_TEXT_CHARS_MAX = 500
-"""The maximum length of a text reported by a node. Swarm's own messages are shorter."""
+"""The maximum number of characters kept from a message that a node reports. Swarm's own messages are shorter than this
+limit.
+"""
 PATH_MAX = 4096
 """The maximum length of a path on Linux."""
 START_COMMAND = "systemctl start swarm || swarm up --detach"
@@ -25,7 +27,9 @@ def truncate_node_text(text: str) -> str:
 
 
 def quote_for_shell(text: str) -> str:
-    """Quote a node's text as a single shell word. Unprintable characters are replaced, because each line of a remedy is
-    a command.
+    """Quote text reported by a node as a single shell word.
+
+    Unprintable characters are replaced, because each line of a remedy is a separate command and a newline would start a
+    new one.
     """
     return quote("".join(each if each.isprintable() else "?" for each in text[:PATH_MAX]))

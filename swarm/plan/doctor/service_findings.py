@@ -25,14 +25,16 @@ from swarm.plan.formatting import format_list
 PROBED_PORTS_MAX = 100
 """The maximum number of published ports probed through each node. If there are more, each run probes a different sample."""
 CONNECTIONS_PER_PORT = 4
-"""The number of connections made to each port. Each reaches one task, so one dead task out of three is detected four
-times out of five.
+"""The number of connections made to each probed port. Each connection reaches one task, so if one of three tasks is
+dead, it is detected with a probability of about 80%.
 """
 PROBED_NAMES_MAX = 20
 """The maximum number of names resolved on each node."""
 CONNECTION_REFUSED_TEXT = "refused"
 REJECTED_TASK_AGE_MAX_S = 300.0
-"""Seconds for which a rejected task is reported. Tasks are retried at least every five minutes."""
+"""Seconds after a task's rejection during which the doctor reports it. Rejected tasks are retried at least every five
+minutes.
+"""
 
 
 @frozen
@@ -60,7 +62,9 @@ def sample_by_seed(items: Sequence[str], seed: str, limit: int) -> list[str]:
 def plan_port_probes(
     ingress_nodes: Sequence[IngressNode], ports: Sequence[int], probers: Sequence[IngressNode]
 ) -> Mapping[NodeId, list[ProbeEndpoint]]:
-    """Map each node to the published ports that it probes. Each node probes its neighbor in the ring, or itself if
+    """Map each node to the published ports that it should probe.
+
+    The nodes are arranged in a ring, and each node probes the ports of its neighbor. A node probes its own ports if
     there is no other host.
     """
     found: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
@@ -75,8 +79,9 @@ def plan_port_probes(
 def plan_transfer_probes(
     ingress_nodes: Sequence[IngressNode], ports: Mapping[NodeId, int]
 ) -> Mapping[NodeId, list[ProbeEndpoint]]:
-    """Map each node to the image and volume transfer ports that it probes. `ports` holds 0 for a node that has nothing
-    to send.
+    """Map each node to the image and volume transfer ports that it should probe on other nodes.
+
+    `ports` gives each node's transfer port, or 0 if the node has nothing to send.
     """
     found: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
     for at, entry in enumerate(ingress_nodes):
@@ -99,7 +104,9 @@ class ServiceProbes:
     images: Sequence[str]
     facts: ServiceFacts
     transfers: Sequence[ProbeEndpoint] = ()
-    """The image and volume transfer ports. Their results follow those for `doors`."""
+    """The probed ports for image and volume transfers. In `facts`, their results follow the results for the published
+    ports (`doors`).
+    """
 
 
 def check_services(
@@ -126,8 +133,10 @@ def check_services(
 def _check_transfer_ports(
     examined_nodes: Sequence[ExaminedNode], probes: Mapping[NodeId, ServiceProbes]
 ) -> Iterator[Finding]:
-    """Yield findings for unreachable transfer ports. They are only suggestions, because a node behind NAT is expected
-    only to receive.
+    """Yield findings for unreachable image and volume transfer ports.
+
+    The findings are suggestions rather than problems, because a node behind NAT is only expected to receive transfers,
+    not to serve them.
     """
     ends = {one.node.id: one for one in examined_nodes}
     answers = (
@@ -150,7 +159,7 @@ def _check_transfer_ports(
 
 @frozen
 class RejectedTask:
-    """A task that its node could not start, with no later task of the same service having started there."""
+    """A task that its node could not start. No later task of the same service has started on that node."""
 
     service: str
     why: str

@@ -27,12 +27,14 @@ from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
 
 VOLUME_WAIT_GRACE_S = 30.0
-"""Seconds that a new task may wait for its volume, for example while a disk is created or detached from another node. A
-shorter wait is only a suggestion.
+"""Seconds that a new task may wait for its volume before the wait is reported as a problem. A shorter wait is reported
+as a suggestion.
+
+A task may have to wait while a disk is being created or detached from another node, for example.
 """
 ABORTED_MOVE_REPORT_S = 3600.0
-"""Seconds for which an aborted move is reported as a problem. After that it is a suggestion, since the operator may
-have decided to leave the volume in place.
+"""Seconds for which an aborted volume move is reported as a problem. After that it is reported as a suggestion, since
+the operator may have decided to leave the volume in place.
 """
 
 
@@ -85,8 +87,9 @@ def _check_aborted_move(view: StoreView, volume: Volume, now: Instant) -> Iterat
 
 
 def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[tuple[str, list[NodeId]]]:
-    """Yield each way in which the replicas fall short of the replication policy. `_check_local_volume` reports errors
-    of the round in progress.
+    """Yield each violation of the volume's replication policy, as a description and the nodes involved.
+
+    Errors in the replication round that is currently running are reported by `_check_local_volume` instead.
     """
     copies, health = volume.copies, assess_replicas(view, volume)
     if health is None or find_lost_primary(view, volume) is not None:
@@ -160,10 +163,11 @@ def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, 
 def check_waiting_tasks(
     view: StoreView, service: Service, reported_volumes: Collection[str], now: Instant
 ) -> list[Finding]:
-    """Return a finding for the service's oldest task that is waiting for a volume, worded as in `svc why`.
+    """Return a finding for the service's oldest task that is waiting for a volume, with the same wording as `swarm svc
+    why`.
 
-    Volumes in `reported_volumes` are skipped because they have their own finding. So are volumes that are being moved
-    or recovered, which are either making progress or reported separately.
+    Volumes in `reported_volumes` are skipped because they have their own finding. Volumes that are being moved or
+    recovered are also skipped, because they are either making progress or reported separately.
     """
     waiting = [
         task
@@ -182,8 +186,10 @@ def check_waiting_tasks(
 
 
 def _is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
-    """Return True if the task's error concerns a volume. The error is free text; all such errors mention "volume",
-    except the scheduler's about a CSI plugin.
+    """Return True if the task's error message is about a volume.
+
+    The message is free text. All volume errors contain the word "volume", except for the scheduler's error about a CSI
+    plugin.
     """
     return "volume" in task.status.error or (not task.node_id and bool(find_csi_mounts(spec)))
 
@@ -201,7 +207,7 @@ def _list_csi_volumes(view: StoreView, spec: ServiceSpec, task: Task) -> list[Cs
 
 
 def _describe_plugin_error(view: StoreView, spec: ServiceSpec, task: Task) -> str:
-    """Describe the failure of a CSI plugin that the task needs on its node, or return "" if all of them work."""
+    """Describe the failure of a CSI plugin that the task needs on its node. Return "" if all required plugins work."""
     node, needed = view.node(task.node_id), {one.spec.driver for one in _list_csi_volumes(view, spec, task)}
     silent = [] if node is None else [one for one in node.description.drivers if one.problem and one.name in needed]
     return f"driver {silent[0].name} on {format_node_name(view, task.node_id)}: {silent[0].problem}" if silent else ""

@@ -1,1 +1,1 @@
-"""Decisions about images that are distributed without a registry: which nodes have them, and which must keep them."""
+"""Makes decisions about images that are distributed without a registry: which nodes have them, and which must keep them."""

@@ -43,9 +43,10 @@ def find_image_refusal(view: StoreView, spec: ServiceSpec, stacks: Collection[st
 
 
 def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: str, names: Collection[str]) -> str:
-    """Return why a deployer of `stacks` may not run a local image that has these names, or an empty string if they may.
+    """Return the reason why a deployer of `stacks` may not run a local image, or an empty string if running it is allowed.
 
-    One permitted name is enough, because only an admin can give an image another name. `image` is the reference in the spec.
+    `names` lists the image's names, and `image` is the reference in the spec. One permitted name is enough, because
+    only an admin can give an image another name.
     """
     own = [stack.casefold() for stack in stacks]
     known = {*list_stacks(view), *own}
@@ -84,9 +85,10 @@ def list_stacks(view: StoreView) -> set[str]:
 
 
 def list_offered_image_names(view: StoreView, digest: str) -> list[str]:
-    """Return the names under which the image with this digest was offered to the cluster, each with its tag.
+    """Return the tagged names under which nodes have made the image with this digest available to the cluster.
 
-    A node reports only the first name of an image. Further names are known from the revisions that admins created with them.
+    A node reports only the first name of an image. Additional names are taken from revisions that admins created using
+    those names.
     """
     names = [image.name for node in view.nodes() for image in node.description.images if image.digest == digest]
     if names:
@@ -99,19 +101,21 @@ def list_offered_image_names(view: StoreView, digest: str) -> list[str]:
 
 
 def find_substitute_image_name(view: StoreView, image: str) -> str:
-    """Return the name under which a node has to record `NAME@DIGEST` if the digest was not offered as NAME, or else "".
+    """Return the name that a node must use instead of NAME when it records the image `NAME@DIGEST`, or "" if it can
+    keep NAME.
 
-    The node reports the recorded name to the managers, so recording NAME would make it an offered name.
+    A substitute is needed if the cluster knows the digest only under other names. The node reports the recorded name to
+    the managers, so recording NAME would add it to the image's known names.
     """
     names = list_offered_image_names(view, extract_digest(image))
     return "" if not names or _normalize_image_name(image) in names else names[0]
 
 
 def may_assign_image_name(view: StoreView, image: str) -> bool:
-    """Return whether a node that fetches `NAME@DIGEST` from another node may point NAME at it.
+    """Return True if a node that fetches `NAME@DIGEST` from another node may tag the image as NAME.
 
-    The digest must have been offered under that name. Also, a deployer's revision must not change what the name means for a
-    service of another stack that uses it without a digest.
+    The digest must have been offered to the cluster under that name. In addition, a deployer's revision must not retag
+    a name that a service in another stack uses without a digest.
     """
     name, digest = _normalize_image_name(image), extract_digest(image)
     if name not in list_offered_image_names(view, digest):

@@ -10,8 +10,8 @@ from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 
 IMAGE_HOLDERS_MAX = 3
-"""The maximum number of image holders (nodes that have the image) suggested to a node. Each holder can name further
-holders, so a few are enough to survive a failure.
+"""The maximum number of image holders (nodes that have the image) suggested to a node that needs the image. Each holder
+can refer the node to further holders, so a few are enough to tolerate a failure.
 """
 
 
@@ -33,8 +33,10 @@ def join_with_and(names: Sequence[str]) -> str:
 def explain_unreachable_holders(
     image: str, ready_holders: Sequence[str], unreachable_holders: Sequence[str], port: int
 ) -> str:
-    """Explain why a task is waiting when no holder of its image accepts connections. `ready_holders` names the holders that the
-    managers can reach, and `unreachable_holders` the others.
+    """Explain why a task is waiting when none of the nodes that have its image accepts connections.
+
+    `ready_holders` names the nodes with the image that the managers can reach. `unreachable_holders` names the nodes
+    with the image that they cannot reach.
     """
     prefix = f"waiting for image {format_image_name(image)}: "
     if ready_holders:

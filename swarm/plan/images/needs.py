@@ -25,8 +25,8 @@ IMAGE_REPLICAS_MIN = 2
 IMAGE_DELETION_GRANT_TTL_S = 30.0
 """Seconds for which a permission to delete an image is valid, measured from the node's request."""
 IMAGE_DELETION_SETTLE_S = 120.0
-"""Seconds for which a permitted deletion is assumed to have happened: `IMAGE_DELETION_GRANT_TTL_S` plus the time for
-the node to report its images.
+"""Seconds for which the leader treats an image replica as deleted after permitting its deletion. This is
+`IMAGE_DELETION_GRANT_TTL_S` plus the time that the node needs to report its images.
 """
 
 
@@ -97,10 +97,14 @@ class ImageDeletionGrants:
     """
 
     def __init__(self, leader_since: float) -> None:
-        """`leader_since` is the monotonic time at which leadership started. `now` in the other methods uses the same clock."""
+        """Create a tracker for a leadership that started at the monotonic time `leader_since`. The `now` argument of
+        the other methods uses the same clock.
+        """
         self._settled_at = leader_since + IMAGE_DELETION_SETTLE_S
         self._pending_deletions: dict[tuple[str, NodeId], float] = {}
-        """The time until which each replica that may be deleted is treated as gone, by digest and node."""
+        """The time until which each image replica is treated as deleted because its deletion was permitted, keyed by
+        digest and node ID.
+        """
 
     def find_deletable(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
         """Return the node's unused images that it could delete now, without granting the permission.
@@ -137,8 +141,8 @@ class ImageDeletionGrants:
 
 
 def _is_reliable_holder(node: Node) -> bool:
-    """Return whether the node's image replicas count: it is ready and not drained. A drained node may be about to be
-    removed.
+    """Return True if the node is ready and not drained, so that its images count as replicas. A drained node is
+    excluded because it may be about to be removed.
     """
     return node.status.state is NodeState.READY and node.spec.availability is not Availability.DRAIN
 
@@ -146,7 +150,9 @@ def _is_reliable_holder(node: Node) -> bool:
 def plan_image_replicas(
     view: StoreView, in_progress: Collection[PlannedImageReplica] = ()
 ) -> Iterator[PlannedImageReplica]:
-    """Yield the image replicas to create because a node was lost or drained, or an image was deleted there.
+    """Yield the image replicas that must be created to replace missing ones. A replica is missing if its node was lost
+    or drained, or deleted the image.
+
     `in_progress` lists the replicas that are already being transferred.
     """
     copies = find_image_replicas(view)

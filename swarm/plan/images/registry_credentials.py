@@ -23,7 +23,9 @@ REGISTRY_HOST_LABEL = "swarm.registry"
 DOCKER_HUB = "docker.io"
 _HUB_NAMES = frozenset({"", DOCKER_HUB, "index.docker.io", "registry-1.docker.io"})
 CREDENTIALS_RENEW_AGE_S = 4 * 3600.0
-"""The age at which credentials that have a renewal command are renewed. Cloud registry tokens are valid for twelve hours."""
+"""The age in seconds at which registry credentials are renewed, if they have a renewal command. Cloud registry tokens
+are valid for twelve hours.
+"""
 RENEW_RETRY_DELAY_S = 60.0
 """Seconds to wait before retrying a failed renewal."""
 
@@ -79,7 +81,8 @@ def may_read_registry_login(view: StoreView, node_id: NodeId, host: str) -> bool
 
 
 def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:
-    """Return the registries whose credentials are due for renewal by their command, each with its credentials.
+    """Return each registry whose credentials are due to be renewed by running their renewal command, paired with those
+    credentials.
 
     Credentials dated far in the future are included: they were written with a wrong clock, and may be older than they
     appear.

@@ -56,4 +56,4 @@ def match_images(images: list[ClusterImage], text: str) -> Iterator[ClusterImage
 
 
 DIGEST_PREFIX_LENGTH_MIN = 4
-"""The minimum length of a digest prefix. A shorter one could just as well be a name."""
+"""The minimum length of a digest prefix. A shorter string could be mistaken for an image name."""

@@ -36,11 +36,14 @@ OBJECTS_PER_LOAD_BATCH = 400
 SHORT_ID_LENGTH = 12
 """The length of the container ID prefix that engines use as the host name."""
 SentVersions: TypeAlias = dict[str, int]
-"""The table version last sent on a session, by the store key of each network."""
+"""The version of each network's table that was last sent on a session, keyed by the network's store key."""
 EntryOwner: TypeAlias = "TaskId | ServiceId | tuple[NodeId, str]"
-"""The key of an object that contributes entries: a service that uses networks, one of its tasks that is desired or has
-not terminated, a node paired with the store key of an attachable network, or a node paired with `STANDALONE_CONTAINERS`
-for its standalone containers.
+"""The key of an object that contributes entries to the network tables. The key is one of the following:
+
+- the ID of a service that uses networks
+- the ID of a task of such a service, if the task is meant to run or has not terminated yet
+- a node ID paired with the store key of an attachable network
+- a node ID paired with `STANDALONE_CONTAINERS`, for the node's standalone containers
 """
 STANDALONE_CONTAINERS = ""
 OwnedEntries: TypeAlias = tuple[tuple[str, "NetworkEndpoint | NetworkPeer"], ...]
@@ -71,14 +74,16 @@ def _build_network_change(
 class NetworkDirectory:
     """The leader's view of all networks, kept in sync with the store.
 
-    The owner reports the IDs of changed objects, and sends deltas to the nodes that `pop_pending_nodes` returns.
+    The caller passes in the IDs of changed objects, and sends deltas to the nodes that `pop_pending_nodes` returns.
     """
 
     def __init__(
         self, on_failure: Callable[[ServiceId, Exception | None], None] = lambda service_id, bug: None
     ) -> None:
-        """Create an empty directory. `on_failure` is called with the exception when a spec cannot be processed, and
-        with None once it can be processed again.
+        """Create an empty directory.
+
+        When a service's spec cannot be processed, `on_failure` is called with the exception. When the spec can be
+        processed again, `on_failure` is called with None.
         """
         self._report_failure = on_failure
         self._failed: set[ServiceId] = set()
@@ -91,7 +96,7 @@ class NetworkDirectory:
         """The networks that have changed since their nodes were last marked as pending."""
         self._unread: list[ServiceId] = []
         self._unread_tasks: list[TaskId] = []
-        """The tasks still to be loaded for the current service."""
+        """The tasks that remain to be loaded for the service that is currently being loaded."""
         self._version = 0
 
     # --- the store --------------------------------------------------------------------------------------------------
@@ -146,8 +151,8 @@ class NetworkDirectory:
         self._set_entries(service_id, lines)
 
     def _build_entries_safely(self, service_id: ServiceId, build_entries: Callable[[], OwnedEntries]) -> OwnedEntries:
-        """Return the entries that `build_entries` builds, or none if it raises, so that one bad spec does not cost other
-        services their names.
+        """Call `build_entries` and return its entries, or an empty tuple if it raises. This keeps one bad spec from
+        breaking the DNS names of other services.
         """
         try:
             found = build_entries()
@@ -218,7 +223,9 @@ class NetworkDirectory:
                 self._set_entries((node.id, key), () if network is None else _build_node_entries(network, node))
 
     def _add_entry(self, key: str, value: NetworkEndpoint | NetworkPeer) -> tuple[str, NetworkEndpoint | NetworkPeer]:
-        """Add an entry, and return the interned key and value, which all tasks share."""
+        """Add an entry to a network's table. Return the interned key and value, so that all tasks can share the same
+        objects.
+        """
         self._version += 1
         roll = self._tables.get(key)
         if roll is None:
@@ -279,8 +286,9 @@ class NetworkDirectory:
     def build_deltas(
         self, view: StoreView, node_id: NodeId, sent: SentVersions
     ) -> tuple[tuple[NetworkChange, ...], tuple[str, ...]]:
-        """Return the changes to send to a node, and the networks that it has left. Update `sent`, the session's
-        versions, in place.
+        """Return the network updates to send to a node, and the networks that the node has left.
+
+        `sent` holds the table versions last sent on the node's session, and is updated in place.
         """
         networks = self._networks_of.get(node_id)
         if not networks and not sent:

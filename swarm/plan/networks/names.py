@@ -33,7 +33,9 @@ class NetworkEndpoint:
     """
 
     id: str
-    """The task ID, the key of a service revision, or the service ID for the entry that carries its `number`."""
+    """The entry's ID: a task ID or the key of a service revision. The entry that carries a service's `number` uses the
+    service ID.
+    """
     service: str
     slot: Slot = Slot(0)
     """The task's slot, or 0 if it has none."""
@@ -48,15 +50,23 @@ class NetworkEndpoint:
     hosts: tuple[str, ...] = ()
     """The container's own names: its short ID, and its host name if that differs."""
     node_id: NodeId = NO_NODE
-    """The node of a task that has no slot. The node ID replaces the slot in the task's name."""
+    """The ID of the task's node, set only if the task has no slot. The node ID then replaces the slot number in the
+    task's name.
+    """
     restricted_aliases: tuple[str, ...] = ()
-    """The aliases of a confined service. Older nodes ignore this field, so `aliases` repeats them only on a network
-    that belongs to the service's author.
+    """The aliases of a confined service (one deployed by a user who is limited to certain stacks).
+
+    Nodes running an older version ignore this field. The aliases are therefore also listed in `aliases`, but only on a
+    network that belongs to the service's author.
     """
     restricted_hosts: tuple[str, ...] = ()
-    """The host name of a confined task. `hosts` repeats it only on a network that belongs to the service's author."""
+    """The host name of a task of a confined service. The name is also listed in `hosts`, but only on a network that
+    belongs to the service's author.
+    """
     owners: tuple[str, ...] = ()
-    """The stacks of a confined service's author, sorted, if the network belongs to one of them."""
+    """The sorted names of the stacks that the author of a confined service may deploy. Set only if the network belongs
+    to one of those stacks.
+    """
 
     @property
     def task_name(self) -> str:
@@ -83,9 +93,10 @@ class NetworkEndpoint:
         return tuple(dict.fromkeys(map(str.casefold, (self.service, *self.aliases, *self.restricted_aliases))))
 
     def make_claim(self, name: str, order: int, *, is_host: bool = False, is_qualified: bool = False) -> NameClaim:
-        """Return the entry's claim to a name that derives from `name`: its service's name, an alias or a host name.
+        """Return this entry's claim to a DNS name that is derived from `name`.
 
-        `name` must be case-folded. `is_qualified` means that the query ends with a network name that could be a domain.
+        `name` is the entry's service name, one of its aliases or one of its host names, and must be case-folded.
+        `is_qualified` is true if the queried name ends with a network name that could also be a DNS domain.
         """
         stack = self.stack.casefold()
         inferred = infer_stack(self.service, stack)
@@ -117,7 +128,7 @@ class NetworkPeer:
 
     id: NodeId
     address: str
-    """The address at which other nodes reach it; empty while it is unknown."""
+    """The address at which other nodes reach this node, or an empty string while the address is unknown."""
     number: NodeNumber = NodeNumber(0)
     """The node's `Node.number`, or 0 if it has none yet or the manager is too old to send it."""
     is_away: bool = False
@@ -238,7 +249,9 @@ class NetworkState:
         yield from ((self._hosts, name) for name in hosts)
 
     def get_other_peers(self, node_id: NodeId) -> frozenset[NetworkPeer]:
-        """Return all nodes that have an address, except `node_id`. The same object is returned until one of them changes."""
+        """Return all nodes that have an address, except `node_id`. The same set object is returned until one of those
+        nodes changes.
+        """
         if self._others is None:
             self._others = frozenset([peer for peer in self._peers.values() if peer.id != node_id and peer.address])
         return self._others
@@ -290,11 +303,10 @@ class NetworkState:
             yield _NameInterpretation(task.service.casefold(), (task,))
 
     def guess_stack(self, address: str) -> str:
-        """Return the likely stack of the container with this address, or "" if unknown. Used when the engine does not
-        report it.
+        """Return the likely stack of the container with this address, or "" if it is unknown.
 
-        A task that is still starting has no entry. Its stack is known only if the network has no other stack's
-        services.
+        This is a fallback for when the engine does not report the container's stack. A task that is still starting has
+        no entry, so its stack can be guessed only if all services on the network belong to the same stack.
         """
         if address in self._by_address:
             return self._by_address[address].stack
@@ -321,7 +333,7 @@ class NetworkState:
         return dict(self._tasks)
 
     def set_served_vips(self, addresses: frozenset[str]) -> None:
-        """Set the virtual IPs that this node routes to tasks, and that names may therefore resolve to."""
+        """Set the virtual IPs that this node routes to tasks. Names may resolve only to virtual IPs in this set."""
         self._served = addresses
         self._claims_cache.clear()
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 POLL_DETECTION_REQUESTS = 3
-"""The number of requests needed to recognize regular polling. Interactive commands and scripts that wait for a
-condition are not regular.
+"""The number of requests needed to recognize that a client polls at regular intervals. Regularity distinguishes pollers
+from interactive commands and from scripts that wait for a condition.
 """
 POLL_INTERVAL_MIN_S = 0.5
 POLL_INTERVAL_MAX_S = 16.0
@@ -21,10 +21,10 @@ POLL_JITTER_RATIO_MAX = 1.5
 
 
 def predict_next_poll_s(request_times: Sequence[float]) -> float:
-    """Return the time by which a client will have polled again if it keeps its interval, or 0 if it does not poll
-    regularly.
+    """Predict the time by which a client will have polled again, assuming that it keeps its interval.
 
-    `request_times` holds the times of its last `POLL_DETECTION_REQUESTS` requests, in seconds.
+    Return 0 if the client does not poll regularly. `request_times` holds the times of the client's last
+    `POLL_DETECTION_REQUESTS` requests, in seconds.
     """
     if len(request_times) < POLL_DETECTION_REQUESTS:
         return 0.0

@@ -1,19 +1,19 @@
 """Decides what a DNS name resolves to for a given container when several services claim the name. Pure.
 
-The first rule that applies wins, across all of the container's networks:
+The first matching rule wins, across all of the container's networks:
 
-1. A name that the container's own stack has chosen for itself, unless it looks like another stack's service
-   (`blog_web`).
-   Otherwise a new service called `db` on a shared network would take over every stack's database connections.
-2. A service's name, or one derived from it (`tasks.NAME`, `NAME.SLOT`, a task's name), even while no task runs. Aliases
-   from the service's own stack share the name, as a canary does; so do those of services without a stack, if it has
-   none.
-3. An alias or host name that the container may see; those of its own stack first, else those of the first network.
-4. A fallback: a confined service's single-label alias or host name, on a network of that service's author. The resolver
-   uses it only if no outside host has the name, and nobody gets it if several authors claim it.
+1. A name defined by the container's own stack, unless it looks like another stack's service (`blog_web`). Without
+   this rule, a new service called `db` on a shared network would take over every stack's database connections.
+2. A service's name, or a name derived from it (`tasks.NAME`, `NAME.SLOT`, a task's name), even while no task is
+   running. Other services in the same stack can share the name by using it as an alias, as a canary does. If the
+   service has no stack, other services without a stack can share the name in the same way.
+3. An alias or host name that is visible to the container. Names from the container's own stack take precedence,
+   followed by names on the first network.
+4. As a fallback, a confined service's single-label alias or host name, on a network of that service's author. The
+   resolver uses it only if no external host has the name. If several authors claim the name, none of them gets it.
 
-The aliases and host names of a confined service are restricted to its own stack. On a network of its author they also
-apply to the author's other stacks.
+The aliases and host names of a confined service are visible only to its own stack. On a network that belongs to the
+service's author, they are also visible to the author's other stacks.
 """
 
 from __future__ import annotations
@@ -48,15 +48,19 @@ class NameClaim:
     is_restricted: bool = False
     """True if the name is visible only to containers of `stack` and of `owners`."""
     owners: tuple[str, ...] = ()
-    """The stacks of a restricted name's author, sorted, if the network belongs to one of them."""
+    """The sorted names of the stacks that the author of a restricted name may deploy. Set only if the network belongs
+    to one of those stacks.
+    """
     is_fallback: bool = False
-    """True if all other containers may resolve this restricted name as a last resort."""
+    """True if containers outside `stack` and `owners` may resolve this restricted name as a last resort."""
     is_standalone: bool = False
     """True if the name belongs to a standalone container. Such a claim applies only if no task on the network has the name.
     """
     name_stacks: tuple[str, ...] = ()
-    """The stacks that the service belongs to, judging by its name; "" means no stack. An alias may share an answer with
-    a service of the same name only if their claims have a stack in common.
+    """The stacks that the service belongs to, as inferred from the service's name. An empty string stands for "no stack".
+
+    If an alias and a service have the same name, a DNS answer combines their addresses only if their claims have one of
+    these stacks in common.
     """
 
     def is_visible_to(self, stack: str) -> bool:
@@ -110,7 +114,7 @@ def _resolve_fallback(networks: Sequence[NameClaims]) -> NameResolution | None:
 
 
 def _group_by_stack(claims: NameClaims, candidates: AbstractSet[NameClaim]) -> AddressesByStack:
-    """Return the addresses of each stack's best claims among the candidates."""
+    """Return the addresses of the highest-precedence claims in `candidates`, grouped by stack."""
     present = [claim for claim in claims if claim in candidates]
     present = [claim for claim in present if not claim.is_standalone] or present
     best: dict[str, int] = {}
@@ -122,8 +126,10 @@ def _group_by_stack(claims: NameClaims, candidates: AbstractSet[NameClaim]) -> A
 
 
 def select_addresses(stack: str, by_network: Sequence[AddressesByStack]) -> tuple[str, ...] | None:
-    """Choose among claims of equal precedence for a container of `stack` ("" for none). `by_network` has one item per
-    network.
+    """Return the addresses that a container of `stack` receives when several claims to a name have equal precedence.
+
+    `stack` is "" for a container without a stack. `by_network` holds the claimed addresses on each of the container's
+    networks.
 
     Services in the container's own stack win on any of its networks, even while none of their tasks is running.
     Otherwise all services on the first network that has the name are used. Return None if no network has the name.

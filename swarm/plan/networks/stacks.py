@@ -17,7 +17,8 @@ def belongs_to_stacks(name: str, stacks: Iterable[str]) -> bool:
 def find_stack(spec: ServiceSpec) -> str:
     """Return the stack of a service, or "" if it has none.
 
-    A confined service always has a stack. Its label is trusted only if it names one of its author's stacks.
+    A confined service always has a stack. Its stack label is trusted only if the label names one of the stacks that the
+    service's author may deploy.
     """
     label = spec.labels.get(STACK_LABEL, "")
     if spec.confinement is None or belongs_to_stacks(label, spec.confinement.stacks):

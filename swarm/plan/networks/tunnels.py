@@ -23,15 +23,19 @@ from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 
 HANDSHAKE_AGE_MAX_S = 210.0
-"""Seconds since the last handshake after which a key is considered unreachable. While both nodes are up, a handshake
-occurs with the first packet after every two minutes, and keepalives are sent every 25 s.
+"""Seconds since the last handshake after which a peer is considered unreachable through that key.
+
+While both nodes are up, WireGuard sends a keepalive every 25 s, and performs a new handshake with the first packet once
+two minutes have passed.
 """
 CLOCK_JUMP_MIN_S = 5.0
 """The smallest clock adjustment, in seconds, that is treated as a jump."""
 OLD_DEVICE_IDLE_S = 10.0
 """Seconds without traffic after which the old key's device is considered unused."""
 DATA_PACKET_BYTES_MIN = 112
-"""The size of the smallest encrypted packet that carries a frame. A keepalive packet is 32 bytes."""
+"""The size in bytes of the smallest encrypted packet that carries a data frame. For comparison, a keepalive packet is
+32 bytes.
+"""
 
 
 @frozen
@@ -79,7 +83,9 @@ WireGuardDevices = Mapping[str, WireGuardDevice]
 
 @frozen
 class TunnelRoute:
-    """A route that sends packets for a remote node's tunnel address through `device`, from that device's address."""
+    """A route that sends packets for a remote node's tunnel address through `device`, using that device's address as
+    the source.
+    """
 
     to: str
     device: str
@@ -88,7 +94,7 @@ class TunnelRoute:
 
 @frozen
 class TunnelChanges:
-    """The changes to apply to the WireGuard devices, in field order."""
+    """The changes to apply to the WireGuard devices. They are applied in the order in which the fields are declared."""
 
     open: tuple[TunnelKeyPair, ...] = ()
     """The keys whose device must be created. An existing device with a different key is replaced."""
@@ -138,14 +144,16 @@ def plan_tunnel_changes(
 
 
 def _get_device_peers(devices: WireGuardDevices, key: TunnelKeyPair) -> Mapping[str, WireGuardPeer]:
-    """Return the peers of the key's device, or none if the device is missing or has a different key."""
+    """Return the peers of the key's WireGuard device. The result is empty if the device is missing or has a different key."""
     device = devices.get(get_tunnel_device(key.generation))
     return {} if device is None or device.public != key.public else device.peers
 
 
 def _needs_peer_update(current: WireGuardPeer | None, desired: WireGuardPeer) -> bool:
-    """Return True if the peer must be configured. A different endpoint is fine after a handshake, because WireGuard
-    follows roaming peers.
+    """Return True if the WireGuard peer must be configured.
+
+    After a handshake, an endpoint that differs from the desired one needs no update, because WireGuard follows roaming
+    peers.
     """
     if current is None or current.addresses != desired.addresses:
         return True
@@ -208,10 +216,10 @@ def format_endpoint(host: str, generation: int) -> str:
 
 @frozen
 class ClockJump:
-    """The amount by which the system clock recently jumped forward, as happens after booting a host without an RTC battery.
+    """A recent forward jump of the system clock, such as occurs after booting a host without an RTC battery.
 
-    WireGuard timestamps handshakes with that clock. Without this correction, all handshakes would appear stale until
-    the next ones, and encrypted networks would be down for two minutes.
+    WireGuard timestamps handshakes with the system clock. Unless the jump is subtracted, all handshakes appear stale
+    until they are repeated, and encrypted networks are down for two minutes.
     """
 
     offset_s: float = math.inf
@@ -238,7 +246,9 @@ class ClockJump:
 def needs_new_key(
     local_keys: Sequence[TunnelKeyPair], requested_generation: int, expiry_s: float, now: Instant
 ) -> bool:
-    """Return True if a key must be generated: there is none, the only one has expired, or an operator requested a later
+    """Return True if the node must generate a new tunnel key.
+
+    This is the case if the node has no key, if its only key has expired, or if an operator has requested a newer key
     generation.
     """
     # With two keys, a rotation is already in progress.
@@ -259,7 +269,9 @@ class PeerActivity:
 def track_old_device_activity(
     previous: Mapping[str, PeerActivity], local_keys: Sequence[TunnelKeyPair], devices: WireGuardDevices, now: Instant
 ) -> dict[str, PeerActivity]:
-    """Return each peer's last use of the old device, by public key. The result is empty unless the node has two keys."""
+    """Return when each peer last used the WireGuard device of the node's old key, keyed by the peer's public key. The
+    result is empty unless the node has two keys.
+    """
     if len(local_keys) < 2:
         return {}
     found: dict[str, PeerActivity] = {}
@@ -284,8 +296,9 @@ def can_retire_old_key(
 ) -> bool:
     """Return True if the older of the node's two keys can be retired.
 
-    Every node that has a handshake with the old key must also have one with the new key, and must have stopped using
-    the old one. A node whose daemon is down does neither; it can keep using the old key until the new one expires too.
+    Every peer that has a handshake with the old key must also have a handshake with the new key, and must have stopped
+    using the old key. A peer whose daemon is down cannot switch keys, so it may keep using the old key until the new
+    key expires too.
     """
     if len(local_keys) < 2:
         return False

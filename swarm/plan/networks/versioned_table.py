@@ -17,22 +17,24 @@ M = TypeVar("M")
 """The type of the messages that are built from the table."""
 
 UNBATCHED_NODES_MAX = 50
-"""The maximum number of nodes that receive each change immediately. Each additional node adds `BATCH_DELAY_PER_NODE_S`
-to the batching interval.
+"""The maximum number of nodes to which changes are sent immediately, without batching. Each node beyond this number
+adds `BATCH_DELAY_PER_NODE_S` to the batching interval.
 """
 BATCH_DELAY_PER_NODE_S = 0.001
-"""Seconds of batching per node. Sending a message to a node, or receiving one, takes a tenth of this, so neither uses
-more than 10% of a core.
+"""Seconds added to the batching interval per node. Sending or receiving one message takes a tenth of this time, so
+neither sending nor receiving uses more than 10% of a core.
 """
 TOMBSTONES_MAX = 1000
-"""The number of removed entries that are kept for nodes that have not yet seen the removal.
+"""The number of tombstones (removed entries) that are kept for nodes that have not yet seen the removal.
 
-When there are twice as many, the oldest are dropped.
+The oldest tombstones are dropped when their count reaches twice this number.
 """
 
 
 def compute_batch_interval_s(node_count: int) -> float:
-    """Return the interval over which the leader spreads its messages to or from this many nodes."""
+    """Return the interval, in seconds, over which the leader spreads out the messages that it exchanges with
+    `node_count` nodes.
+    """
     return max(0, node_count - UNBATCHED_NODES_MAX) * BATCH_DELAY_PER_NODE_S
 
 

@@ -27,8 +27,8 @@ def find_free_vip_number(name: str, count: int, used_numbers: Container[int]) ->
 
 
 def allocate_vip_numbers(view: StoreView, service: Service) -> Service:
-    """Return the service with a virtual IP number on each of its networks that has one available. Existing numbers are
-    kept.
+    """Return the service with a virtual IP number allocated on each of its networks that has a free number. Numbers
+    that the service already has are kept.
     """
     numbers: dict[str, int] = {}
     for network in _list_vip_networks(view, service):
@@ -54,8 +54,8 @@ def compute_virtual_address(network: Network, number: int) -> TaskAddress:
 
 
 def list_networks_without_vip(view: StoreView, service: Service) -> list[Network]:
-    """Return the networks that had no virtual IP left for the service. On these, its name resolves to the addresses of
-    all its tasks.
+    """Return the networks that had no free virtual IP for the service. On these networks, the service's name resolves
+    to the addresses of all its tasks.
     """
     return [network for network in _list_vip_networks(view, service) if network.id not in service.numbers]
 

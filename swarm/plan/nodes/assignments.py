@@ -24,7 +24,7 @@ SpecKey = tuple[ServiceId, RevisionNumber]
 
 @frozen
 class SentTask:
-    """The fields of a task that the node was last sent. Changes to other fields are not sent."""
+    """The values of a task's fields as they were last sent to its node. Changes to any other field are not sent."""
 
     desired: TaskState
     generic: tuple[GenericResource, ...]
@@ -70,9 +70,10 @@ class AssignmentTracker:
         return AssignmentUpdate(self.sequence, True, specs, tasks)
 
     def build_incremental_update(self, view: StoreView, task_ids: Iterable[TaskId]) -> AssignmentUpdate | None:
-        """Return the update that these tasks cause for the node, or None if there is nothing to send.
+        """Return the update to send to the node after the given tasks changed, or None if there is nothing to send.
 
-        `task_ids` lists the tasks that changed since the last call, each once, whether or not they are on this node.
+        `task_ids` lists the tasks that changed since the last call, without duplicates. It may include tasks on other
+        nodes.
         """
         tasks: list[Task] = []
         removed: list[TaskId] = []
@@ -117,8 +118,8 @@ class AssignmentTracker:
 
 
 class NodeSpecCache:
-    """The node's cache of the specs received in its current session. It drops them at the same points as
-    `AssignmentTracker`.
+    """The node's cache of the specs received in its current session. A spec is dropped from the cache at the same point
+    at which the manager's `AssignmentTracker` drops it.
     """
 
     def __init__(self) -> None:
@@ -135,7 +136,7 @@ class NodeSpecCache:
         return self._specs.get((task.service_id, task.revision))
 
     def clear(self) -> None:
-        """Drop everything. The full assignment set that starts each session sends it all again."""
+        """Drop all cached specs. The manager resends them with the full assignment set at the start of each session."""
         self._specs.clear()
         self._named.clear()
         self._users.clear()
@@ -166,7 +167,9 @@ def is_visible_to_node(task: Task, node_id: NodeId) -> bool:
 
 
 def to_assigned_task(task: Task) -> Task:
-    """Return the task as it is sent to its node. While it waits for other services, its desired state is capped at READY."""
+    """Return the task in the form in which it is sent to its node. While the task is waiting for other services, its
+    desired state is capped at READY.
+    """
     is_held = task.waits_for and TaskState.READY < task.desired <= TaskState.COMPLETE
     return evolve(task, desired=TaskState.READY) if is_held else task
 

@@ -1,10 +1,13 @@
-"""Distinguishes a restarted daemon from a clone, a second host running on a copy of a node's state. Pure.
+"""Distinguishes a restarted daemon from a clone, which is a second host running on a copy of a node's state. Pure.
 
-Each incarnation of a daemon registers with its own random ID. A new incarnation may appear while another one's session
-is still open. Either the host lost power and the old session has not timed out yet, or the newcomer runs on a copy of
-its disk. Two heartbeats on the open session after the newcomer appeared prove that it is a clone: the first may have
-been in transit when its sender died, but the second was sent after the reply to the first. Until then, the newcomer
-waits. A dead daemon's session ends when its restarted host resets the old connection, or at the latest at its deadline.
+Each incarnation (run) of a daemon registers with its own random ID. A new incarnation may appear while another
+incarnation's session is still open. Either the host lost power and the old session has not timed out yet, or the new
+incarnation runs on a copy of the host's disk.
+
+Two further heartbeats on the open session prove that the new incarnation is a clone: the first may have been in transit
+when its sender died, but the second was sent after the reply to the first. Until then, the new incarnation waits. A
+dead daemon's session ends when its restarted host resets the old connection, or at the latest at the session's
+deadline.
 """
 
 from __future__ import annotations
@@ -14,23 +17,26 @@ from attrs import define, field
 from swarm.model.ids import NodeId
 
 CLONE_PROOF_HEARTBEATS = 2
-"""The number of heartbeats on the open session that prove that a newcomer is a clone."""
+"""The number of heartbeats on a node's open session that prove that a second daemon registering as that node is a clone."""
 INCARNATIONS_PER_NODE_MAX = 16
-"""The maximum number of incarnations tracked per node. Additional clones are still refused, but later."""
+"""The maximum number of daemon incarnations tracked per node. Clones beyond this limit are still refused, but with a delay.
+"""
 
 
 @define
 class CloneDetector:
-    """A record of the incarnations that tried to register under this leader while another one of the same node had a
-    session.
+    """Detects cloned nodes. Tracks each daemon incarnation that tried to register with this leader while its node
+    already had an open session.
     """
 
     _heartbeats: dict[NodeId, dict[str, int]] = field(factory=dict)
-    """The number of heartbeats on the open session since each newcomer was first seen, by node and incarnation."""
+    """The number of heartbeats received on a node's open session since each competing incarnation first tried to
+    register, keyed by node ID and incarnation ID.
+    """
 
     def record_contender(self, node_id: NodeId, incarnation_id: str) -> bool:
-        """Record that another incarnation is trying to register. Return True if the one with the open session is proven
-        to be alive.
+        """Record that a second incarnation of the node is trying to register. Return True if the incarnation that holds
+        the open session is proven to be alive.
         """
         seen = self._heartbeats.setdefault(node_id, {})
         if incarnation_id not in seen and len(seen) >= INCARNATIONS_PER_NODE_MAX:
@@ -38,7 +44,9 @@ class CloneDetector:
         return seen.setdefault(incarnation_id, 0) >= CLONE_PROOF_HEARTBEATS
 
     def is_clone(self, node_id: NodeId, incarnation_id: str) -> bool:
-        """Return True if this incarnation is a proven clone. It remains one even while the original has no session."""
+        """Return True if this incarnation has been proven to be a clone. It is still treated as a clone while the
+        original node has no session.
+        """
         return self._heartbeats.get(node_id, {}).get(incarnation_id, 0) >= CLONE_PROOF_HEARTBEATS
 
     def record_registration(self, node_id: NodeId, incarnation_id: str) -> None:

@@ -1,4 +1,4 @@
-"""Determines how long a service waits for a lost node, and which tasks are finally orphaned with the node. Pure."""
+"""Determines how long a service waits for a lost node, and which of the node's tasks are eventually orphaned. Pure."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from swarm.plan.nodes.liveness import ORPHAN_AFTER_S
 
 
 def get_replace_after_s(spec: ServiceSpec, cluster: Cluster | None) -> float | None:
-    """Return the service's `replace_after_s`, or else the cluster's, or None if neither is set."""
+    """Return the service's `replace_after_s` setting, falling back to the cluster's setting. Return None if neither is set."""
     if spec.replace_after_s is None and cluster is not None:
         return cluster.settings.replace_after_s
     return spec.replace_after_s
 
 
 def list_tasks_to_orphan(view: StoreView, node_id: NodeId, now: Instant) -> list[Task]:
-    """Return the tasks to orphan on a node that has been DOWN for a day, excluding those of services that wait longer."""
+    """Return the tasks to orphan on a node that has been DOWN for a day. Tasks are excluded if their service is
+    configured to wait longer for the node.
+    """
     return [
         task
         for task in view.tasks_of_node(node_id)

@@ -50,8 +50,8 @@ class LeaseTracker:
         return max(0.0, self._asked.get(node_id, self._began) + SAFE_REPLACEMENT_DELAY_S - now)
 
     def find_expired_tasks(self, view: StoreView, node: Node, now: float, wall_time: Instant) -> Iterator[Task]:
-        """Yield an unreachable node's tasks whose lease has certainly expired and whose service no longer waits for the
-        node.
+        """Yield the tasks on an unreachable node that may now be replaced. A task qualifies if its lease has certainly
+        expired and its service no longer waits for the node.
         """
         if not node.status.state.is_unreachable or self.get_remaining_s(node.id, now) > 0:
             return
@@ -73,8 +73,8 @@ def find_lease_holders(view: StoreView) -> frozenset[NodeId]:
 def list_possibly_running_tasks(view: StoreView, node: Node, now: Instant) -> list[Task]:
     """Return the at-most-one tasks that may still be running on a node that an operator wants to remove.
 
-    The time at which the node stopped responding may come from an earlier leader's clock, which may be ahead of this
-    one's.
+    The time at which the node stopped responding may have been recorded by an earlier leader, whose clock may be ahead
+    of the current leader's.
     """
     if node.status.state.is_unreachable and abs(now - node.status.since) >= SAFE_REPLACEMENT_DELAY_S:
         return []

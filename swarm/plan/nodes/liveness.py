@@ -33,11 +33,14 @@ from swarm.model.states import NodeState
 MISSED_HEARTBEATS_MAX = 3
 """The number of heartbeat periods without a heartbeat after which a node is DOWN."""
 UNKNOWN_NODE_MISSED_HEARTBEATS_MAX = 6
-"""The number of heartbeat periods after which a node is DOWN if it has not found this leader yet or has never registered."""
+"""The number of heartbeat periods after which a node is marked DOWN if it has never registered or has not yet connected
+to the current leader.
+"""
 LEADER_DISCOVERY_PERIODS = 2
 """The number of heartbeat periods that a READY node has to find a new leader."""
 DISCOVERY_PERIOD_MIN_S = 5.0
-"""The minimum period length used with `LEADER_DISCOVERY_PERIODS` and `UNKNOWN_NODE_MISSED_HEARTBEATS_MAX`.
+"""The minimum length in seconds of the periods counted by `LEADER_DISCOVERY_PERIODS` and
+`UNKNOWN_NODE_MISSED_HEARTBEATS_MAX`.
 
 This gives a node at least 10 s to find a leader, which is more than the longest delay between its retries.
 """
@@ -51,8 +54,8 @@ HEARTBEAT_JITTER_FRACTION_MAX = 0.1
 HEARTBEAT_COST_S = 250e-6
 """The measured time in seconds that the leader's thread spends on one small request and its reply over a TLS WebSocket."""
 HEARTBEAT_LOAD_MAX = 0.02
-"""The fraction of a core that all heartbeats together may use. In larger clusters, the period is lengthened to stay
-within it.
+"""The fraction of a CPU core that the leader may spend on heartbeats. In large clusters, the heartbeat period is
+lengthened to stay within this limit.
 """
 HEARTBEAT_PERIOD_MIN_S = 1.0
 """The minimum heartbeat period, regardless of the setting. With a shorter one, nodes on a busy host would keep losing
@@ -62,14 +65,14 @@ ORPHAN_AFTER_S = 24 * 3600.0
 """Seconds after which a DOWN node's tasks are orphaned. The check repeats daily for services that wait longer."""
 CONSECUTIVE_REGISTRATIONS_MAX = 3
 REGISTRATION_COUNT_RESET_S = 8.0
-"""Seconds without a registration after which a node's count is reset. Up to `CONSECUTIVE_REGISTRATIONS_MAX` in a row
-are allowed.
+"""Seconds without a registration after which a node's count of consecutive registrations is reset. A node may register
+up to `CONSECUTIVE_REGISTRATIONS_MAX` times in a row.
 """
 
 
 @frozen
 class NodeDisconnectedTransition:
-    """The transition of a node whose connection was lost. It may return at any time."""
+    """The transition of a node to DISCONNECTED after its connection was lost. The node may reconnect at any time."""
 
     node_id: NodeId
 
@@ -132,7 +135,9 @@ class LivenessTracker:
         return None if found is None else found.state
 
     def watch(self, nodes: Iterable[Node], now: float, wall_time: Instant) -> None:
-        """Start watching stored nodes: all of them after a leader change, and then each new one."""
+        """Start tracking the liveness of these nodes. Called with all stored nodes after a leader change, and later
+        with each new node.
+        """
         fresh = [node for node in nodes if node.id not in self._nodes]
         for node in fresh:
             is_sought = node.status.state is NodeState.READY
@@ -146,7 +151,9 @@ class LivenessTracker:
         self._nodes.pop(node_id, None)
 
     def may_register(self, node_id: NodeId, now: float) -> bool:
-        """Return True, and count the attempt, if the node has not exceeded the registration rate limit."""
+        """Return True if the node has not exceeded the registration rate limit. An allowed attempt is counted toward
+        the limit.
+        """
         watched = self._nodes[node_id]
         if now - watched.registered >= REGISTRATION_COUNT_RESET_S:
             watched.registrations = 0
@@ -181,9 +188,9 @@ class LivenessTracker:
     def record_disconnect(self, node_id: NodeId, now: float) -> NodeDisconnectedTransition | None:
         """Record that the node closed its session. Return the transition, or None if the node was not READY.
 
-        A host that loses power or its network just goes silent, and its connections close much later. If they close
-        between two heartbeats, the host is alive: its daemon crashed or was killed, and is given time to return to its
-        tasks.
+        A host that loses power or its network just stops responding, and its connections close much later. A connection
+        that closes between two heartbeats therefore means that the host is alive and that its daemon crashed or was
+        killed. The daemon is given time to restart and take over its tasks again.
         """
         watched = self._nodes.get(node_id)
         if watched is None or watched.state is not NodeState.READY:
@@ -194,7 +201,7 @@ class LivenessTracker:
         return NodeDisconnectedTransition(node_id)
 
     def is_finding_leader(self, node_id: NodeId) -> bool:
-        """Return True if a READY node has not found this leader yet but still has time to."""
+        """Return True if a READY node has not connected to this leader yet, and its deadline for doing so has not passed."""
         watched = self._nodes.get(node_id)
         return watched is not None and watched.is_sought
 

@@ -23,11 +23,11 @@ from swarm.plan.quarantine import working_on
 
 
 class NodeNumberAllocator:
-    """An allocator that tracks the node numbers in use, including those not committed yet."""
+    """An allocator of node numbers. It tracks the numbers in use, including assignments that are not committed yet."""
 
     def __init__(self, nodes: Iterable[Node], aside: Collection[str] = ()) -> None:
         self.aside = frozenset(aside)
-        """The quarantined nodes, which the planner has crashed on."""
+        """The IDs of the nodes that are quarantined because they caused the planner to crash."""
         self._given = {node.id: node.number for node in nodes if node.number}
         taken = set(self._given.values())
         self._highest = max(taken, default=0)
@@ -59,14 +59,16 @@ class NodeNumbersPlanner:
 
     name = "numbers"
     slice_keys = 500
-    """The maximum number of nodes per call, which takes about 5 ms."""
+    """The maximum number of nodes processed per `plan` call. Processing this many takes about 5 ms."""
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[NodeNumberAllocator, Iterable[str]]:
         """Return the initial allocator and the IDs of all nodes that have no number."""
         return NodeNumberAllocator(view.nodes(), aside), [node.id for node in view.nodes() if not node.number]
 
     def dirty(self, event: Event, memory: NodeNumberAllocator) -> Iterable[str]:
-        """Return a newly created node, or all unnumbered nodes once the cluster needs node numbers."""
+        """Return the IDs of the nodes to plan after this event: a newly created node, or all unnumbered nodes once the
+        cluster needs node numbers.
+        """
         if event.kind is Kind.NODE:
             if event.after is None:
                 memory.forget(NodeId(event.object.id))

@@ -1,4 +1,4 @@
-"""Records which features a node offers to tasks and other nodes, and why it lacks others. Pure.
+"""Records which features a node offers to tasks and to other nodes, and why any features are unavailable. Pure.
 
 Each subsystem that tasks rely on reports a single `why_not` message with the cause and the remedy. The node's
 description then contains either the plugin or the reason, never both. The scheduler places tasks based on the plugins;
@@ -20,7 +20,8 @@ ENGINE_OWN_NETWORK_REASON = "the Docker Engine has its own network, like a rootl
 ENGINE_REMOTE_REASON = "the Docker Engine may run on another machine"
 ENGINE_PODMAN_REASON = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
 SETUP_REASONS = frozenset({NOT_ROOT_REASON, ENGINE_OWN_NETWORK_REASON, ENGINE_REMOTE_REASON, ENGINE_PODMAN_REASON})
-"""The reasons that follow from how the node was deliberately set up. All other reasons are faults."""
+"""The reasons for a missing feature that result from the node's intended configuration. Any other reason indicates a fault.
+"""
 _PLUGIN_DESCRIPTIONS = {
     MESH_PLUGIN: "ports that are published on every node",
     NETWORK_PLUGIN: "networks of the cluster",
@@ -30,8 +31,8 @@ _PLUGIN_DESCRIPTIONS = {
 def add_plugin_status(
     description: NodeDescription, plugin: tuple[str, str], unavailable_reason: str
 ) -> NodeDescription:
-    """Return the description with this plugin added or, if `unavailable_reason` is set, with the reason why the node
-    lacks it.
+    """Return the node description with this plugin added. If `unavailable_reason` is set, record that reason instead of
+    the plugin.
     """
     if unavailable_reason:
         return evolve(description, lacks=tuple(sorted({*description.lacks, (plugin[1], unavailable_reason)})))
@@ -39,7 +40,9 @@ def add_plugin_status(
 
 
 def fill_missing_plugin_statuses(new_description: NodeDescription, old_description: NodeDescription) -> NodeDescription:
-    """Return `new_description`, with the old status of each plugin that it omits because a runtime is not responding."""
+    """Return `new_description` with missing plugin statuses copied from `old_description`. A status is missing when its
+    runtime is not responding.
+    """
     said = {name for _, name in new_description.plugins} | {name for name, _ in new_description.lacks}
     return evolve(
         new_description,
@@ -63,7 +66,7 @@ def get_missing_plugin_reason(description: NodeDescription, plugin: tuple[str, s
 
 
 def iter_missing_features(description: NodeDescription) -> Iterator[tuple[str, str]]:
-    """Yield a description of the features that the node cannot offer to tasks, and the reason. One reason may cover
+    """Yield (features, reason) pairs that describe what the node cannot offer to tasks, and why. One reason may cover
     several features.
     """
     whats: dict[str, list[str]] = {}

@@ -53,7 +53,9 @@ def plan_role_steps(nodes: Collection[Node], members: Collection[RaftMemberSumma
 
 
 def plan_node_role_steps(nodes: Iterable[Node], members: Iterable[RaftMemberSummary]) -> Iterator[RoleStep]:
-    """Yield the next role step for each of these nodes. This is sufficient when only these nodes have changed."""
+    """Yield the next step toward the desired role for each of the given nodes. Use this instead of `plan_role_steps`
+    when only these nodes have changed.
+    """
     by_node = {member.node_id: member for member in members}
     for node in nodes:
         step = _plan_role_step(node, by_node.get(node.id))

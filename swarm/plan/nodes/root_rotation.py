@@ -55,7 +55,9 @@ class RootRotationPlanner:
         return RootRotationMemory(), (ROTATION_PLAN_KEY,)
 
     def dirty(self, event: Event, memory: RootRotationMemory) -> Iterable[str]:
-        """Return the key when the rotation changes, and when no READY node remains to wait for."""
+        """Return the planner's key if the event changed the rotation, or if the rotation is no longer waiting for any
+        READY node.
+        """
         if isinstance(event.after, Cluster):
             return (ROTATION_PLAN_KEY,) if event.after.rotation != memory.rotation else ()
         if event.kind is not Kind.NODE or not memory.issuer:

@@ -27,7 +27,7 @@ from swarm.plan.quarantine import working_on
 RUNTIME_GRACE_S = 10.0
 """Seconds for which a runtime may be unresponsive before its tasks are replaced, if `--replace-after` is not set.
 
-A restarted engine is back sooner, and with `live-restore` its containers are still running.
+A Docker Engine restart takes less time than this, and with `live-restore` the containers keep running through it.
 """
 
 
@@ -43,9 +43,9 @@ class RuntimesPlannerMemory:
     """The state that the `runtimes` planner keeps between calls."""
 
     since: dict[NodeId, dict[str, Instant]] = field(factory=dict)
-    """For each node with unresponsive runtimes, the time at which this leader first learned of each one."""
+    """The time at which this leader first learned that each runtime was unresponsive, keyed by node ID and runtime."""
     aside: frozenset[str] = frozenset()
-    """The quarantined services and nodes, which the planner has crashed on."""
+    """The IDs of the services and nodes that are quarantined because they caused the planner to crash."""
 
 
 class RuntimesPlanner:
@@ -53,17 +53,21 @@ class RuntimesPlanner:
 
     name = "runtimes"
     slice_keys = 50
-    """The maximum number of nodes per call. With 100 tasks each, this takes about 5 ms."""
+    """The maximum number of nodes processed per `plan` call. With 100 tasks per node, this takes about 5 ms."""
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RuntimesPlannerMemory, Iterable[str]]:
-        """Start with every node that has an unresponsive runtime, and measure its grace period from now."""
+        """Return the initial memory and the IDs of all nodes that have an unresponsive runtime. Their grace periods
+        start now.
+        """
         return RuntimesPlannerMemory(aside=frozenset(aside)), [
             node.id for node in view.nodes() if node.description.silent
         ]
 
     def dirty(self, event: Event, memory: RuntimesPlannerMemory) -> Iterable[str]:
-        """Return a node whose runtime stops or resumes responding, or on which a task arrives or must stop while it is
-        unresponsive.
+        """Return the IDs of the nodes to replan after this event.
+
+        A node is replanned when one of its runtimes stops or resumes responding. While a runtime is unresponsive, the
+        node is also replanned when a task is assigned to it or is asked to stop.
         """
         before, after = event.before, event.after
         if event.kind is Kind.TASK:
@@ -118,7 +122,9 @@ def _is_assignment_changed(old_task: object, new_task: Task) -> bool:
 
 
 def _compute_orphan_time(task: Task, unresponsive_since: dict[str, Instant], view: StoreView) -> Instant | None:
-    """Return when the task will be orphaned, or None if its runtime is responding or the task waits for it indefinitely."""
+    """Return the time at which the task will be orphaned. Return None if its runtime is responding, or if the task
+    waits for the runtime indefinitely.
+    """
     spec = view.spec_of(task)
     if (
         spec is None

@@ -28,8 +28,8 @@ class TaskOperation(StrEnum):
     WAIT = "wait"
     SHUTDOWN = "shutdown"
     END = "end"
-    """Kill anything still running of a task that this agent cannot manage, so that its replacement does not run
-    alongside it.
+    """Kill any remaining processes of a task that this agent cannot manage, so that the task does not run alongside its
+    replacement.
     """
 
 
@@ -47,13 +47,15 @@ _STEP_BY_STATE = {
     TaskState.STARTING: TaskStep(TaskOperation.START, TaskState.RUNNING),
     TaskState.RUNNING: TaskStep(TaskOperation.WAIT, TaskState.COMPLETE),
 }
-"""The operation that is in progress in each state. It continues even if the task is not meant to advance any further."""
+"""The operation that runs in each task state. The operation continues even if the task's desired state does not let it
+advance any further.
+"""
 _NEXT_STATE = {
     **dict.fromkeys((TaskState.NEW, TaskState.PENDING, TaskState.ASSIGNED), TaskState.ACCEPTED),
     TaskState.ACCEPTED: TaskState.PREPARING,
     TaskState.READY: TaskState.STARTING,
 }
-"""The state that follows each state without any operation, if the task is meant to advance."""
+"""The next state for each task state that has no operation. A task moves on only if its desired state lets it advance."""
 _STATUS_MESSAGES = {
     TaskState.ACCEPTED: "accepted",
     TaskState.PREPARING: "preparing",

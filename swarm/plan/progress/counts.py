@@ -26,8 +26,8 @@ class ServiceCounts:
     running: int
     desired: int
     completed: int = 0
-    """The number of completed tasks in a job's current run. For other services, the slots whose task completed and is
-    not restarted.
+    """The number of completed tasks in a job's current run. For a service that is not a job, the number of slots whose
+    task completed and will not be restarted.
     """
 
 

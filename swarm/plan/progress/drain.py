@@ -21,10 +21,10 @@ _DEFERRED_STOP_MESSAGE = "the node is down, and will stop its old tasks when it 
 
 
 def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
-    """Return what the node still holds, and why. A drain has converged when no task and no migrating volume remains.
+    """Return the tasks and volumes that remain on a draining node, and why they remain.
 
-    A DOWN node cannot confirm that a task has stopped. Tasks that it was asked to stop are not counted, because they
-    already run elsewhere.
+    A drain has converged when no task and no migrating volume remains. A DOWN node cannot confirm that a task has
+    stopped. Tasks that such a node was asked to stop are not counted, because their replacements already run elsewhere.
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN

@@ -30,9 +30,9 @@ from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import DependencyChecker
 
 ITEMS_PER_SLICE = 500
-"""The number of slots or tasks examined per slice, which takes 1 to 4 ms."""
+"""The number of slots or tasks examined before yielding to the event loop. Examining this many takes 1 to 4 ms."""
 SLOTS_LISTED_PER_SLICE = 5_000
-"""The number of slots listed per slice, which takes 2 to 4 ms."""
+"""The number of slots listed before yielding to the event loop. Listing this many takes 2 to 4 ms."""
 SERVICES_PER_SLICE = 50
 """The number of dependencies examined before yielding to the event loop."""
 BLOCKED_REASONS_MAX = 5
@@ -89,7 +89,11 @@ def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instan
 def _examine_service(
     view: StoreView, service_id: ServiceId, now: Instant, progress_cache: ProgressingServices
 ) -> Generator[ServiceId | None, None, ServiceProgress]:
-    """Return one service's progress. Yield None to end a slice, or a service that the caller must add to `progress_cache`."""
+    """Compute and return the progress of one service, as a generator.
+
+    The generator yields None when the caller should let the event loop run. It yields a service ID when the caller must
+    first examine that service and add the result to `progress_cache`.
+    """
     progress_cache[service_id] = False
     service, changes = view.service(service_id), view.get_task_change_count(service_id)
     if service is None:
@@ -185,10 +189,11 @@ def _is_updating(service: Service) -> bool:
 
 
 def _describe_final_failure(service: Service, counts: SlotCounts) -> str:
-    """Explain why the service has failed permanently. Return an empty string if it has not, or while some slots are
-    undecided.
+    """Explain why the service has failed permanently. Return an empty string if it has not failed, or if the outcome of
+    some slots is not known yet.
 
-    An automatic rollback keeps no previous revision, which distinguishes it from one that a user requested.
+    An automatic rollback is distinguished from a user-requested rollback by the fact that it keeps no previous
+    revision.
     """
     status = service.update_status
     if status is not None and status.state in PAUSED_UPDATE_STATES:
@@ -220,5 +225,5 @@ def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -
 
 
 def _describe_service_without_tasks(service: Service) -> str:
-    """Return the status text for a service that has no desired tasks and none left."""
+    """Return the status text for a service that should have no tasks and has no tasks left."""
     return "stopped, none running" if isinstance(service.spec.mode, Replicated) else "no node matches"

@@ -34,13 +34,13 @@ class ServiceProgress:
     can_return: bool = False
     """Whether an update is paused and can be rolled back."""
     hopeless: str = ""
-    """The reason why the service has stalled, although the cluster keeps retrying. Reported to clients only once it has
-    persisted.
+    """The reason why the service has stalled. The cluster keeps retrying regardless. The reason is reported to clients
+    only after the stall has lasted for some time.
     """
     notes: tuple[str, ...] = ()
     """Warnings that do not prevent convergence, such as nodes that do not respond on the service's published port."""
     is_refused: bool = False
-    """Whether every stalled task failed before it could start, which waiting rarely fixes."""
+    """Whether every stalled task failed before it could start. Such failures rarely resolve on their own."""
     began_at: Instant = Instant(0.0)
     """The time at which the newest running task started, by the leader's clock, or 0 if unknown."""
 

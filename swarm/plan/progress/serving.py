@@ -19,23 +19,25 @@ from swarm.plan.services.keys import NODE_KEY_PREFIX, get_slot_id
 from swarm.plan.services.slots import Slot, build_slot, find_abandoned_task, find_finished_task
 
 _RUNNING = TaskState.RUNNING
-"""A cached enum member. Enum lookups cost more than the comparison, which runs for every task."""
+"""An alias for `TaskState.RUNNING`. Every task is compared with it, and looking up the enum member would cost more than
+the comparison.
+"""
 
 
 @define
 class SlotCounts:
-    """A service's slot counts, along with the tasks that show what it is waiting for."""
+    """A service's slot counts, along with the tasks that explain why the service has not converged."""
 
     desired: int = 0
     began_max: Instant = NEVER
-    """The most recent time at which a task that serves a slot started running."""
+    """The latest start time among the running tasks that count toward `served`."""
     served: int = 0
     """The number of slots that are running an up-to-date task or have finished successfully."""
     lost: int = 0
     """The number of slots that have failed permanently."""
     surplus: int = 0
     prospects: StallDetector = field(factory=StallDetector)
-    """The stall detector for slots that have live tasks but are not clearly in their desired state."""
+    """The stall detector that classifies the slots that have live tasks but may not have reached their desired state."""
     stopping: int = 0
     notable: list[Task] = field(factory=list)
     """The tasks that may need to be described in the report, not just counted."""
@@ -48,7 +50,9 @@ class SlotCounts:
 
 
 def count_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts) -> Iterator[None]:
-    """Add each slot, or each node of a global service, to `counts`, yielding after each. `tasks` must be ordered by slot."""
+    """Add each slot of the service to `counts`, yielding after each slot. For a global service, each node is a slot.
+    `tasks` must be ordered by slot.
+    """
     mode = ctx.spec.mode
     if isinstance(mode, Replicated):
         counts.desired = mode.replicas

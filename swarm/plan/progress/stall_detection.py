@@ -56,10 +56,10 @@ class StallDetector:
             self.coming += 1
 
     def list_stalled_tasks(self, updating: bool) -> list[Task]:
-        """Return the stalled tasks, crash-looping ones first. Return an empty list while waiting may still help.
+        """Return the stalled tasks, with crash-looping tasks first. Return an empty list while waiting may still help.
 
-        An update handles failures itself, so during one only its unschedulable steps and tasks waiting for other
-        services count as stalled.
+        A rolling update handles task failures itself. If `updating` is true, only two kinds of tasks therefore count as
+        stalled: tasks created by the update that no node can run, and tasks that are waiting for other services.
         """
         if self.coming:
             return []
@@ -92,11 +92,11 @@ def has_failed_to_start(task: Task) -> bool:
 
 
 def _find_crash_loop_task(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | None:
-    """Return the last task that exited if the slot is crash-looping, with no task staying up in between. Otherwise
-    return None.
+    """Return the slot's most recently exited task if the slot is crash-looping, and None otherwise.
 
-    If the restart policy allows more attempts than the default threshold, the slot gets those first. Only a few old
-    tasks are on record, so the newest task's restart count covers the earlier restarts.
+    A slot is crash-looping if its tasks have exited repeatedly and none has stayed up in between. If the restart policy
+    allows more attempts than the default threshold, the policy's limit is used instead. Only a few old tasks are
+    stored, so earlier restarts are taken from the newest task's restart count.
     """
     last: Task | None = None
     ends = refusals = 0

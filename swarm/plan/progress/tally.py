@@ -38,7 +38,7 @@ class ServiceTally:
     members.
     """
     running: int = 0
-    """The number of tasks that are running and are meant to be, including those on DOWN nodes."""
+    """The number of tasks whose observed and desired states are both running, including tasks on DOWN nodes."""
     wanted: int = 0
     """The number of tasks that are meant to be running."""
     failures: int = 0
@@ -59,12 +59,16 @@ class TaskTally:
     """The number of object changes per table since the tally was built."""
     _down: set[NodeId] = field(factory=set)
     _counted: dict[ServiceId, Version] = field(factory=dict)
-    """The store version at which each service was counted. Needed only while the tally is being built."""
+    """The store version at which each service's tasks were first counted. Needed only while the initial counts are
+    being built.
+    """
     _built_at: Version | None = None
 
     def build(self, view: StoreView) -> Iterator[None]:
-        """Count all tasks, yielding between services after about `OBJECTS_PER_SLICE` objects. The view may change at
-        each yield.
+        """Count the tasks of all services, as a generator.
+
+        The generator yields between services, after about every `OBJECTS_PER_SLICE` objects. The view may change while
+        the generator is suspended.
         """
         left = OBJECTS_PER_SLICE
         self._down = {node.id for node in view.nodes() if node.status.state is NodeState.DOWN}

@@ -51,7 +51,8 @@ def _describe_startup_delay(ctx: ServiceContext, task: Task) -> str:
 def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
     """Describe the startup step that a task is in, or return an empty string if there is nothing to report.
 
-    For containers the wording is conditional, because only the engine knows whether an image has a health check.
+    For a container, the text mentions a health check only as a possibility, because only the engine knows whether the
+    image defines one.
     """
     if not isinstance(spec.task.runtime, ContainerSpec):
         is_checked = isinstance(spec.task.runtime, ProcessSpec) and spec.task.runtime.health is not None

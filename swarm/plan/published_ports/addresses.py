@@ -72,7 +72,8 @@ table bridge {bridge} {{
 
 
 def _build_neighbor_solicitation_rule(tunnel_match: str, addresses: str) -> str:
-    """Return the IPv6 equivalent of the ARP rule, which keeps neighbor solicitations for virtual IPs on this node.
+    """Return the nft rule that keeps IPv6 neighbor solicitations for virtual IPs from leaving this node. It is the IPv6
+    counterpart of the ARP rule.
 
     The target address is at byte offset 8 of a solicitation (RFC 4861, section 4.3).
     """

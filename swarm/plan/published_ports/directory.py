@@ -27,8 +27,8 @@ OBJECTS_PER_LOAD_BATCH = 400
 class MeshDirectory:
     """The leader's view of the routing mesh, kept in sync with the store.
 
-    The owner reports the IDs of changed objects, and sends `build_delta` to all nodes whenever `poll_changed` returns
-    True.
+    The caller passes in the IDs of changed objects. Whenever `poll_changed` returns True, the caller sends each node
+    the message that `build_delta` returns.
     """
 
     def __init__(
@@ -40,7 +40,8 @@ class MeshDirectory:
         self._consumers: set[str] = set()
         """The IDs of the tasks and services that have an entry."""
         self._peers: set[NodeId] = set()
-        """The IDs of the nodes that have an entry. Empty while no task or service has one."""
+        """The IDs of the nodes that have a routing mesh entry. The set is empty as long as no task or service has an entry.
+        """
         self._port = 0
         self._unread: list[ServiceId] = []
         self._unread_tasks: list[TaskId] = []

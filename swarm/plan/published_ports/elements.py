@@ -27,10 +27,10 @@ from swarm.plan.published_ports.entries import Backend, PortKey
 
 
 class NftMap(StrEnum):
-    """The nftables maps and sets that change with the cluster's tasks and nodes.
+    """The nftables maps and sets whose contents change with the cluster's tasks and nodes.
 
-    `TASKS`, which holds each task's address and port, is split into two maps in the kernel. `VIPS`, `MEMBERS` and
-    `SELVES` are in each network's own table; see `addresses.py`.
+    `TASKS` holds each task's address and port, and is split into two maps in the kernel. `VIPS`, `MEMBERS` and `SELVES`
+    are in each network's own table; see `addresses.py`.
     """
 
     PORTS = "ports"
@@ -60,7 +60,9 @@ NftMapContent: TypeAlias = Mapping[NftElement, str]
 DROP_VERDICT = "drop"
 """The nft verdict for a port that has just lost its last task. Clients retry and then reach the replacement."""
 PREBUILT_CHAIN_TASKS_MAX = 32
-"""The largest task count for which a chain is created up front, because adding a rule costs more than adding elements."""
+"""The largest task count for which a load-balancing chain is created in advance. Chains are prebuilt because adding a
+rule is more expensive than adding map elements.
+"""
 PICK_CHAIN_PREFIX = "pick"
 """The name prefix of the `pick-N` chains, which select one of the N tasks behind a published port."""
 VIP_CHAIN_PREFIX = "vip"
@@ -126,15 +128,17 @@ def build_pick_verdict(chain_prefix: str, count: int) -> str:
 def diff_elements(
     old_content: NftMapContent, new_content: NftMapContent
 ) -> tuple[dict[NftElement, str], dict[NftElement, str]]:
-    """Return the kernel map elements to delete, and those to add afterward. An element whose value changes is in both."""
+    """Return the nftables map elements to delete, and the elements to add afterward. An element whose value changes is
+    both deleted and added.
+    """
     gone = {element: value for element, value in old_content.items() if new_content.get(element) != value}
     come = {element: value for element, value in new_content.items() if old_content.get(element) != value}
     return _split_task_elements(gone), _split_task_elements(come)
 
 
 def _split_task_elements(content: NftMapContent) -> dict[NftElement, str]:
-    """Split each `TASKS` element into an address element and a port element, because `nft` before 1.0 cannot map a key
-    to both.
+    """Split each `TASKS` element into an address element and a port element, because `nft` before 1.0 cannot map one
+    key to both an address and a port.
     """
     found: dict[NftElement, str] = {}
     for (name, key), value in content.items():
@@ -175,7 +179,9 @@ def list_new_chains(old_content: NftMapContent, new_content: NftMapContent) -> l
 
 
 def find_on_demand_chains(content: NftMapContent) -> set[str]:
-    """Return the chains for more than `PREBUILT_CHAIN_TASKS_MAX` tasks that these elements refer to."""
+    """Return the names of the chains that these map elements refer to and that are not prebuilt. Chains are prebuilt
+    only for up to `PREBUILT_CHAIN_TASKS_MAX` tasks.
+    """
     names = {value.removeprefix("goto ") for value in content.values() if value.startswith("goto ")}
     return {name for name in names if int(name.rpartition("-")[2]) > PREBUILT_CHAIN_TASKS_MAX}
 
@@ -212,7 +218,7 @@ def has_no_backends(content: NftMapContent) -> bool:
 
 
 def merge_elements(content: Mapping[str, NftMapContent], owners: Iterable[str]) -> dict[NftElement, str]:
-    """Return the map elements of the given owners, merged into one dictionary."""
+    """Merge the nftables elements that `content` holds for each of the keys in `owners` into one dictionary."""
     found: dict[NftElement, str] = {}
     for owner in owners:
         found.update(content.get(owner, {}))

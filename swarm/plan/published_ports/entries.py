@@ -17,7 +17,7 @@ from swarm.model.states import PortProtocol
 from swarm.plan.networks.names import NetworkPeer
 
 PortKey: TypeAlias = tuple[PortProtocol, int]
-"""The protocol and number of a published port. On the routing mesh, each belongs to one service."""
+"""The protocol and number of a published port. On the routing mesh, each such port belongs to exactly one service."""
 
 
 @frozen(weakref_slot=False)
@@ -56,8 +56,8 @@ class Backend:
     """The ID of the task's service."""
     node: NodeNumber
     address: str = ""
-    """The address at which the task's own node reaches it. Empty if the task listens on the node's addresses, as plain
-    processes do.
+    """The address at which the task is reachable from its own node. Empty if the task listens on the node's addresses,
+    as plain processes do.
     """
     ways: tuple[PortMapping, ...] = ()
 
@@ -75,7 +75,7 @@ class MeshChange:
     publishers: tuple[PortPublisher, ...] = ()
     backends: tuple[Backend, ...] = ()
     gone: tuple[str, ...] = ()
-    """The IDs of removed entries of any kind."""
+    """The IDs of the services, tasks and nodes whose entries were removed."""
     port: int = 0
     """The UDP port for traffic between nodes, or 0 for the default."""
 
@@ -106,8 +106,8 @@ class MeshTable:
         return self._by_port.keys()
 
     def get_ports_to_reserve(self) -> frozenset[PortKey]:
-        """Return the ports that other programs on the node must not bind, excluding those that a service's own tasks
-        bind there.
+        """Return the published ports to reserve on this node so that other programs cannot bind them. Ports that a
+        service's own tasks bind on the node are excluded.
         """
         if self._to_reserve is None:
             own = {

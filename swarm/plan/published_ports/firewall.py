@@ -16,8 +16,8 @@ from collections.abc import Collection, Iterator
 from attrs import frozen
 
 DOCKER_USER_CHAIN = "DOCKER-USER"
-"""Docker's chain for user-defined rules. It runs before Docker's own rules, which drop unknown traffic, so our rules go
-at its end.
+"""The name of Docker's iptables chain for user-defined rules. The chain runs before Docker's own rules, which drop
+unknown traffic, so swarm appends its rules to this chain.
 """
 _DENY_TARGETS = frozenset({"DROP", "REJECT"})
 _NON_TERMINATING_TARGETS = frozenset({"", "LOG", "NFLOG", "MARK", "CONNMARK", "SET"})
@@ -28,7 +28,9 @@ _POLICY_PATTERN = re.compile(r":(\S+) (\S+).*")
 _NO_POLICY = "-"
 """The policy that `iptables-save` prints for a user-defined chain."""
 _CATCH_ALL_CONDITION_PATTERN = re.compile(r"(?: ! -i lo| -m (?:conntrack --ct|state --)state (?:\w+,)*NEW(?:,\w+)*)*")
-"""Matches rule conditions that are true for the first packet of every remote client."""
+"""Matches iptables rule conditions that hold for the first packet from any remote client, so that the rule is
+effectively unconditional.
+"""
 
 
 @frozen
@@ -47,7 +49,7 @@ class _IptablesRule:
     condition: str
     target: str
     is_left: bool = False
-    """True if packets do not return from the target (`--goto`)."""
+    """True if the rule uses `--goto`, so that packets do not return from the target chain."""
 
     @property
     def is_catch_all(self) -> bool:
@@ -91,7 +93,9 @@ def plan_iptables_changes(
 
 
 class _FilterChains:
-    """The chains of the iptables `filter` table. The kernel rejects cycles among them, so recursion terminates."""
+    """The chains of the iptables `filter` table. The kernel rejects cycles between chains, so following their jumps
+    recursively always terminates.
+    """
 
     def __init__(self, iptables_save_output: str) -> None:
         lines = iptables_save_output.partition("*filter\n")[2].partition("COMMIT")[0].splitlines()
@@ -108,8 +112,9 @@ class _FilterChains:
         """The targets of rules that match only some clients."""
 
     def find_positions(self, opening: FirewallOpening) -> Iterator[tuple[str, int]]:
-        """Yield each position at which `opening` needs a rule, as the chain and the number of preceding rules that can
-        deny packets.
+        """Yield each position at which `opening` needs an ACCEPT rule.
+
+        A position is a pair of a chain name and the number of preceding rules in that chain that can deny packets.
         """
         name = opening.chain
         rules = self.rules.get(name)

@@ -13,7 +13,9 @@ from collections.abc import Collection
 from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MARK_KIND_MASK, MESH_TABLE_NAME
 
 DOCKER_TABLE = "docker-bridges"
-"""The Docker Engine's table in the `ip` family. No other table can admit packets to the engine's bridges."""
+"""The name of the Docker Engine's nftables table in the `ip` family. Only rules in this table can let packets through
+to the engine's bridges.
+"""
 _RULE_COMMENT = "published ports of swarm"
 _FORWARD_CHAIN_PATTERN = re.compile(
     r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)"
@@ -22,7 +24,9 @@ _OWN_RULE_PATTERN = re.compile(rf'comment "{_RULE_COMMENT}" # handle (\d+)')
 
 
 def build_ipv6_mark_rules(ports: Collection[str]) -> str:
-    """Return the nft commands that mark IPv6 packets to exactly these local ports, each given as in `tcp . 80`."""
+    """Return the nft commands that mark IPv6 packets sent to these local ports, and to no other ports. Each port is in
+    nft syntax, such as `tcp . 80`.
+    """
     lines = [f"add table ip6 {MESH_TABLE_NAME}", f"delete table ip6 {MESH_TABLE_NAME}"]
     if ports:
         chain = f"ip6 {MESH_TABLE_NAME} arrived"

@@ -34,15 +34,16 @@ from swarm.plan.published_ports.elements import (
 )
 
 EXCLUDED_ADDRESSES = f"{MESH_SUBNET}, 127.0.0.2-127.255.255.255"
-"""The local addresses on which ports are not published: mesh addresses and systemd's resolver. Each network excludes
-its own virtual IPs, because a host may have other addresses in that range.
+"""The local addresses on which ports are not published: the routing mesh's addresses and the address of systemd's resolver.
+
+Virtual IPs are not listed here, because a host may have other addresses in that range. Instead, each network excludes
+its own virtual IPs.
 """
 ASKED_S, ASKED_MAX = 180, 65_536
-"""The timeout in seconds and the maximum size of the nft map that remembers, per sender, the address on which a
-datagram for a plain process arrived.
+"""The timeout in seconds and the maximum size of the nft map that records which local address each UDP client sent to.
 
-A process that listens on all addresses replies from the host's preferred address, which the sender would not recognize.
-180 s is the kernel's own timeout for UDP flows.
+The map is needed for tasks that are plain processes. A process that listens on all addresses replies from the host's
+preferred address, which the client would not recognize. 180 s is the kernel's own timeout for UDP flows.
 """
 FORWARDING_HOPS_MAX = 4
 """The maximum number of times that a packet is forwarded between nodes. Without a limit, nodes with different versions

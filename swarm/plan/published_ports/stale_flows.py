@@ -26,8 +26,8 @@ class FlowTarget:
     address: str
     """An IPv4 or IPv6 address, or `LOCAL_ADDRESSES`."""
     udp_port: int = 0
-    """A port to match only UDP flows to that port, `ANY_UDP_PORT` to match all UDP flows, or 0 to match all flows to
-    the address.
+    """The UDP port whose flows are matched. `ANY_UDP_PORT` matches all UDP flows, and 0 matches all flows to the
+    address, regardless of protocol.
     """
     is_unanswered: bool = False
     """True to match only TCP connections that have not received a reply yet."""
@@ -39,8 +39,9 @@ def find_stale_flow_targets(
     new_content: NftMapContent,
     removed_nodes: AbstractSet[NodeNumber],
 ) -> set[FlowTarget]:
-    """Return the targets whose flows the local node must delete after its maps changed from `old_content` to
-    `new_content` and the nodes in `removed_nodes` were removed.
+    """Return the destinations whose conntrack flows the local node must delete after an update.
+
+    The update changed the nftables maps from `old_content` to `new_content`, and removed the nodes in `removed_nodes`.
 
     UDP flows to a destination that no longer has a task are deleted, because a sender that keeps its source port would
     never reach another task. Established TCP connections close on their own as long as the task's node exists.

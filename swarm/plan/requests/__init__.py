@@ -1,6 +1,8 @@
-"""Decides operators' requests: from a view of the store and a request to one transaction, or a `SwarmError`.
+"""Handles operators' requests. Each handler takes a view of the store and a request, and returns one transaction or
+raises `SwarmError`.
 
-There is one module per feature. The actors in `actors/control` read the store, call these functions and commit the result.
+There is one module per feature. The actors in `actors/control` read the store, call these functions and commit the
+result.
 These modules are shared by all features:
 
 - `lookup` resolves the name or ID that a user typed.

@@ -86,8 +86,9 @@ def _authorize_object_changes(view: StoreView, user: User, transaction: Transact
 
 
 def _authorize_file_content_change(view: StoreView, user: User, file: ClusterFile) -> None:
-    """Check that the user may change every service that uses the file, including those that get the content later, such
-    as jobs.
+    """Check that the user may change every service that uses the secret or config.
+
+    This includes services that receive the new content only later, such as jobs.
     """
     newest, key = view.files.get_latest(file.kind, file.name), make_name_key(file.kind, file.name)
     if newest is None or (newest.data, newest.template, newest.driver) == (file.data, file.template, file.driver):

@@ -30,7 +30,7 @@ MASKED_VALUE = "***"
 
 
 def build_csi_volume_view(view: StoreView, volume: CsiVolume) -> VolumeView:
-    """Describe a CSI volume, masking the context values that only its nodes may see."""
+    """Describe a CSI volume, masking the CSI context values that only the nodes using the volume may see."""
     table = view.volumes.of_drivers
     revisions = (
         table.get_consumers(volume.id) if not is_needed_by_owner(view, volume) else table.find_volume_consumers(volume)
@@ -101,7 +101,9 @@ def update_csi_volume(view: StoreView, name: str, availability: Availability) ->
 
 
 def build_csi_volume_removal(volume: CsiVolume, force: bool) -> Change:
-    """Return the change that marks a CSI volume for deletion with its data, or with `force` just drops its record."""
+    """Return the change that marks a CSI volume and its data for deletion. If `force` is true, the change only deletes
+    the volume's record.
+    """
     if force:
         return Delete(Kind.DRIVER_VOLUME, volume.id, volume.version)
     return Update(evolve(volume, step=CsiVolumePhase.DELETING))
@@ -110,8 +112,8 @@ def build_csi_volume_removal(volume: CsiVolume, force: bool) -> Change:
 def apply_csi_volume_rules(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Validate the spec's CSI mounts, and set `at_most_one` if a replicated service mounts a single-node volume.
 
-    Such a task must never run twice, so that a lost node is certain to have released the volume before another node
-    gets it.
+    Two instances of such a task must never run at the same time. `at_most_one` guarantees that a lost node has released
+    the volume before another node gets it.
     """
     volumes = [
         (volume, writes)

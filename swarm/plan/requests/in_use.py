@@ -24,8 +24,9 @@ def find_current_consumers(
 
 
 def find_potential_consumers(view: StoreView, revisions: Iterable[Revision]) -> list[str]:
-    """Return the names of the services that may still start tasks with the object, now or after a rollback of an
-    unfinished update.
+    """Return the names of the services that may still start tasks that use the secret, config or network.
+
+    This includes services that would use it again if their unfinished update were rolled back.
     """
     found = set()
     for revision in revisions:

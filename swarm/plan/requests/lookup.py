@@ -20,7 +20,7 @@ LISTED_CANDIDATES_MAX = 5
 AMBIGUOUS_HOSTNAME_LENGTH_MIN = 6
 """The minimum length at which a hostname that is also a prefix of another node's ID is treated as ambiguous.
 
-At this length there are two billion possible prefixes, so a match is not a coincidence.
+There are two billion possible prefixes of this length, so such a match is very unlikely to be a coincidence.
 """
 
 

@@ -59,7 +59,9 @@ from swarm.plan.requests.views import NetworkDetails, NetworkNode, NetworkServic
 RESERVED_NETWORK_NAMES = frozenset({*map(str, NetworkMode), "bridge", "none"})
 """Names that have a special meaning in `--network`."""
 CONTAINERS_PER_NODE_WARNING_THRESHOLD = 100
-"""The number of container addresses per node below which an explicit subnet causes a warning, as a node may need more."""
+"""The minimum number of container addresses that a user-specified subnet should provide per node. Fewer addresses cause
+a warning, because a node may run out.
+"""
 ENCRYPTED_STATUS = "encrypted"
 LISTED_NODES_MAX = 3
 """The maximum number of nodes without WireGuard to list by name."""
@@ -130,7 +132,10 @@ def _allocate_network_number(view: StoreView) -> int:
 
 
 def _allocate_subnet(view: StoreView) -> tuple[str, int]:
-    """Pick a free subnet. Return it with the prefix length of its per-node ranges, or 0 if that follows from its size."""
+    """Pick a free subnet. Return the subnet and the prefix length of its per-node address ranges.
+
+    The prefix length is 0 if it should be derived from the size of the subnet.
+    """
     settings = ClusterSettings() if view.cluster is None else view.cluster.settings
     pools, sizes, near = DEFAULT_ADDRESS_POOLS, _list_subnet_sizes(view), LARGE_SUBNET_PREFIX_LENGTH
     if settings.address_pools:
@@ -147,9 +152,9 @@ def _allocate_subnet(view: StoreView) -> tuple[str, int]:
 
 
 def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
-    """Return the (subnet prefix, per-node prefix) sizes to try, in order.
+    """Return the sizes to try for a new subnet, in order, as (subnet prefix length, per-node prefix length) pairs.
 
-    While any node is too old to run tasks on a small network, the small size is only a last resort.
+    If any node runs a version that cannot run tasks on a small network, the small size is tried last.
     """
     small = compute_small_subnet_prefix_lengths(max([node.number for node in view.nodes()], default=0))
     versions = [node.description.version for node in view.nodes() if node.description.hostname]
@@ -204,7 +209,9 @@ def _make_subnet_error(text: str) -> SwarmError:
 
 
 def _collect_node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, str]:
-    """Map each known address at which nodes reach each other to the node's name."""
+    """Return a mapping from each known node address to the node's name. These are the addresses that nodes use to reach
+    each other.
+    """
     found: dict[IPv4Address | IPv6Address, str] = {}
     for node in view.nodes():
         advertised = [] if node.manager is None else [split_address(node.manager.address)[0]]
@@ -313,7 +320,9 @@ def list_network_views(view: StoreView, guard: ListItemGuard) -> tuple[NetworkVi
 
 
 def _describe_encryption(view: StoreView) -> str:
-    """Describe whether traffic on ordinary networks is encrypted, as it is between any two nodes that have WireGuard."""
+    """Describe whether traffic on ordinary networks is encrypted. Traffic between two nodes is encrypted if both have
+    WireGuard.
+    """
     able = [node for node in view.nodes() if NETWORK_PLUGIN in node.description.plugins]
     without = sorted(format_node_name(view, node.id) for node in able if TUNNEL_PLUGIN not in node.description.plugins)
     if not without:

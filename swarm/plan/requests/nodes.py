@@ -26,8 +26,8 @@ from swarm.plan.volumes.failover import abandon_node_volumes, list_volumes_only_
 def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Transaction:
     """Return the transaction that replaces a node's spec. For a demotion, the caller must also check the Raft quorum.
 
-    A demotion also rewrites the cluster object unchanged. If two managers are demoted concurrently, each relying on the
-    other to remain, the transactions conflict and one is rejected.
+    A demotion also rewrites the cluster object without changing it, so that concurrent demotions conflict and only one
+    succeeds. Otherwise two managers could be demoted at once, each on the assumption that the other remains.
     """
     node = find_node(view, id)
     name = format_node_name(view, node.id)

@@ -1,7 +1,7 @@
-"""The types of the arguments that come from higher layers, as protocols, because `plan` cannot import those layers.
+"""Defines protocols for the arguments that come from higher layers, because `plan` cannot import those layers.
 
-Each request protocol lists the fields that a decision reads. The message of the same name in `wire/messages` implements it
-and documents the fields.
+Each request protocol lists the fields that the request's handler reads. The message class of the same name in
+`wire/messages` implements the protocol and documents the fields.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class RandomBytesSource(Protocol):
-    """The part of `ports.entropy.Entropy` that keys and tokens are generated from."""
+    """A source of random bytes for generating keys and tokens. This is a subset of the `ports.entropy.Entropy` interface."""
 
     def bytes(self, size: int) -> bytes: ...
 

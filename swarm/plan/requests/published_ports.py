@@ -75,7 +75,7 @@ def describe_unserved_ports(view: StoreView, spec: ServiceSpec) -> tuple[str, ..
 
 
 def check_data_path_port(view: StoreView, port: int) -> None:
-    """Raise EXISTS if a service publishes this UDP port on every node, so that it cannot be the data path port."""
+    """Raise EXISTS if `port` cannot be the data path port because a service publishes that UDP port on every node."""
     key = (PortProtocol.UDP.value, port or VXLAN_PORT)
     holder = view.published.get_ingress_owner(key)
     if holder is not None:
@@ -135,7 +135,10 @@ def _find_port_conflicts(view: StoreView, id: ServiceId | None, spec: ServiceSpe
 
 
 def _find_rollback_port_owner(view: StoreView, id: ServiceId | None, key: HostPort) -> ServiceId | None:
-    """Return another service whose unfinished update may roll back to a revision that publishes this port, if any."""
+    """Return the ID of another service that may need this published port again, or None.
+
+    A service may need the port if its unfinished update could be rolled back to a revision that publishes it.
+    """
     for service_id in view.published.get_ingress_services():
         service = None if service_id == id else view.service(service_id)
         if service is not None and service.previous is not None and service.may_start(service.previous):
@@ -150,7 +153,11 @@ def _list_manager_ports(view: StoreView) -> set[int]:
 
 
 def _list_tunnel_ports(view: StoreView) -> set[int]:
-    """Return the UDP ports of the tunnels between nodes. A node that routed them to a task would lose all its networks."""
+    """Return the UDP ports used by the tunnels between nodes.
+
+    These ports must not be published, because a node that routed them to a task would lose connectivity on all its
+    networks.
+    """
     chosen = 0 if view.cluster is None else view.cluster.settings.data_path_port
     return {
         *TUNNEL_PORTS,

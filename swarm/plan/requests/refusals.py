@@ -1,4 +1,6 @@
-"""Builds the error for requirements that a user does not meet, naming each field and what an admin can grant."""
+"""Builds the error for a user who lacks required permissions. The error names each offending field and the permission
+that an admin can grant.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,10 @@ def require_name_ownership(user: User, name: str, action: str = "change") -> Non
 
 
 def refuse_requirements(user: User, unmet: Sequence[Requirement], action: str = "use", service: str = "") -> None:
-    """Raise DENIED if `unmet` is not empty. `action` completes "may not", and `service` names the affected service."""
+    """Raise DENIED if the user has any `unmet` requirements.
+
+    `action` is the verb that follows "may not" in the error message, and `service` names the affected service.
+    """
     if not unmet:
         return
     distinct = [*dict.fromkeys(map(_describe_requirement, unmet))]

@@ -32,7 +32,9 @@ from swarm.plan.requests.views import RootView, RotationView, UnrotatedNode
 from swarm.plan.user_logins import require_invitation
 
 ROTATION_GRACE_MIN_S = 60.0
-"""The minimum grace period in seconds. It must be long enough that a node survives a daemon restart."""
+"""The minimum grace period of a root rotation, in seconds. It must be long enough that a node is not dropped while its
+daemon restarts.
+"""
 ROTATION_GRACE_MAX_S = 90 * 86400.0
 LISTED_NODES_MAX = 20
 """The maximum number of nodes to list by name. Any further nodes are only counted."""
@@ -98,7 +100,9 @@ def make_unusable_root_error(error: CertificateError | str) -> SwarmError:
 
 
 def is_current_root(cluster: Cluster, new_root: NewRootCa) -> bool:
-    """Return True if the desired root is already the cluster's root, so that only the location of its key changes."""
+    """Return True if `new_root` is already the cluster's root certificate. In that case the request only changes where
+    the root key is kept.
+    """
     return new_root.certificate == cluster.root_certificate
 
 

@@ -59,11 +59,11 @@ def create_file(view: StoreView, request: CreateFileParameters, now: Instant) ->
 
 
 def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, now: Instant) -> Transaction:
-    """Return the transaction that stores the next version, plus a new revision of each service that lacks this content.
+    """Return the transaction that stores the next version of a secret or config and updates the services that use it.
 
-    If the content equals the latest version, only revisions are stored: services that were rolled back get it again,
-    and halted updates resume. The transaction is empty if there is nothing to do. Changing only labels affects no
-    service.
+    Each such service that does not have the new content gets a new revision. If the content equals the latest version,
+    only revisions are stored: services that were rolled back get the content again, and paused updates resume. The
+    transaction is empty if there is nothing to do. Changing only labels affects no service.
 
     The new file version carries the view's version, so the store rejects it if another service has started using the
     name in the meantime.
@@ -105,7 +105,10 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
 
 
 def _revise_consumer(view: StoreView, service: Service, file: ClusterFile, author: NodeId, now: Instant) -> Transaction:
-    """Return the changes that update a service to this file version, or none if it already has or is getting the content."""
+    """Return the changes that update a service to this version of a secret or config.
+
+    The result is empty if the service already has the content or is being updated to it.
+    """
 
     def update_use(reference: FileReference) -> FileReference:
         same = not _refers_to(reference, file.kind, file.name) or _has_content(view, reference, file)
@@ -194,7 +197,9 @@ def _check_transaction_size(file: ClusterFile, transaction: Transaction, service
 
 # --- services that use secrets and configs --------------------------------------------------------------------------
 def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> ServiceSpec:
-    """Return the spec with each secret and config pinned to a version: the latest if none was given, and always for a job.
+    """Return the spec with each secret and config pinned to a version.
+
+    The latest version is used if the spec names no version. A job always gets the latest version.
 
     Raises NOT_FOUND listing all missing secrets and configs. `subject` is the subject of that error message, and
     defaults to the service.
@@ -219,7 +224,7 @@ def _make_missing_files_error(
     view: StoreView, spec: ServiceSpec, subject: str, references: Sequence[FileReference]
 ) -> SwarmError:
     named: dict[str, str] = {}
-    """The command that fixes each missing file."""
+    """The command to suggest for each missing secret or config."""
     for use in references:
         what = f"{use.kind.value} {use.name}"
         if view.files.get_latest(use.kind, use.name) is None:
@@ -231,10 +236,11 @@ def _make_missing_files_error(
 
 
 def build_version_guards(view: StoreView, spec: ServiceSpec) -> Transaction:
-    """Return no-op changes that the store rejects if a file that the spec uses at its latest version changed since `view`.
+    """Return no-op changes that make the transaction fail if one of the spec's secrets or configs has changed since `view`.
 
-    Each pair creates and deletes the file's next version number, which fails if that number is taken. Without this
-    guard, a service created concurrently with a secret rotation would keep the old content.
+    Only secrets and configs that the spec uses at their latest version are guarded. For each of them, a pair of changes
+    creates and deletes the next version number, which fails if that number is taken. Without this guard, a service
+    created concurrently with a secret rotation would keep the old content.
     """
     wanted = {make_name_key(use.kind, use.name): use for use in spec.task.files if use.number == LATEST_FILE_NUMBER}
     claims = [
@@ -254,7 +260,9 @@ def _find_consumers(view: StoreView, kind: FileKind, name: str) -> list[Service]
 
 
 def _find_rolling_consumers(view: StoreView, kind: FileKind, name: str) -> list[Service]:
-    """Return the consumers that get new content immediately. Jobs are excluded, since they get it on their next run."""
+    """Return the services that are updated immediately when the secret or config changes. Jobs are excluded, since they
+    get the new content on their next run.
+    """
     return [service for service in _find_consumers(view, kind, name) if not is_job(service.spec)]
 
 

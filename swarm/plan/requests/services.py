@@ -48,7 +48,9 @@ from swarm.plan.start_order.cycles import find_cycle_with_spec
 from swarm.plan.volumes.scaling import find_scale_up_warnings
 
 TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]
-"""Raises `ValueError` for an invalid placeholder in a spec. It is `executors.template.check`, which `plan` cannot import."""
+"""A function that raises `ValueError` if a spec has an invalid template placeholder. The implementation is
+`executors.template.check`, which `plan` cannot import.
+"""
 
 REVISION_MESSAGE_LENGTH_MAX = 200
 """The maximum number of characters in the `--message` that describes a change."""
@@ -96,7 +98,10 @@ def check_automatic_failover(view: StoreView, id: ServiceId, spec: ServiceSpec) 
 
 
 def _warn_about_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield warnings about existing conflicts, which `check_automatic_failover` tolerates."""
+    """Yield a warning for each volume with `--on-loss copy` that an existing service mounts without `--at-most-one`.
+
+    `check_automatic_failover` rejects only new conflicts of this kind, and allows existing ones.
+    """
     service = view.get_service_by_name(spec.name)
     for volume in find_unprotected_volumes(view, service.id, spec) if service is not None else ():
         yield f"{describe_failover_conflict(spec, volume)}; {_suggest_failover_protection(volume)}"
@@ -161,20 +166,24 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
 
 
 def _explain_missing_plugin(view: StoreView, plugin: tuple[str, str]) -> str:
-    """Return one node's explanation of why it lacks this plugin, or "" if no node gives one."""
+    """Return the reason that a node reports for lacking this plugin, or "" if no node reports a reason."""
     whys = ((node, get_missing_plugin_reason(node.description, plugin)) for node in view.nodes())
     return next((f"on {node.description.hostname}, {why}" for node, why in whys if why), "")
 
 
 def _is_limit_enforced(view: StoreView, limit: str) -> bool:
-    """Return True if any node enforces this limit for process tasks. Other nodes run such tasks without the limit."""
+    """Return True if any node enforces this resource limit for process tasks. Nodes that cannot enforce it run such
+    tasks without the limit.
+    """
     return any(
         (LIMIT_PLUGIN_TYPE, f"{PROCESS_RUNTIME_KIND}/{limit}") in node.description.plugins for node in view.nodes()
     )
 
 
 def format_revision_note(note: str, message: str) -> str:
-    """Return the note for the revision history: what changed, followed by the author's message. Validate the message."""
+    """Validate the author's `message`, and return the note for the revision history: a description of the change,
+    followed by the message.
+    """
     if len(message) > REVISION_MESSAGE_LENGTH_MAX or not message.isprintable():
         raise SwarmError(
             ErrorCode.INVALID, f"--message must be a single line of at most {REVISION_MESSAGE_LENGTH_MAX} characters"
@@ -248,7 +257,7 @@ def rollback_service(
 ) -> tuple[ServiceId, Transaction]:
     """Return the service's ID and the transaction that rolls it back to its previous revision, or to `target_revision`.
 
-    A job has no rolling update to roll back. As with any change to a job, its next run starts.
+    A job has no rolling update to undo. Rolling back a job starts a new run, as any other change to the job does.
     """
     service = find_service(view, who)
     number = service.previous if target_revision is None else target_revision

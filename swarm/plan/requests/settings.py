@@ -51,7 +51,9 @@ def update_settings(
 
 
 def apply_autolock(view: StoreView, cluster: Cluster, entropy: RandomBytesSource) -> Cluster:
-    """Return the cluster with its lock matching the autolock setting: a new key when enabled, no key when disabled."""
+    """Return the cluster with its unlock key updated to match the autolock setting. Enabling autolock generates a new
+    key, and disabling it removes the key.
+    """
     if cluster.settings.autolock == bool(cluster.lock.key):
         return cluster
     older = list_older_managers(view, LOCKED_MANAGERS_VERSION) if cluster.settings.autolock else ()

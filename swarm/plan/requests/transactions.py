@@ -42,7 +42,9 @@ def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
 
 
 def set_change_authors(view: StoreView, transaction: Transaction, author: NodeId, now: Instant) -> Transaction:
-    """Return the transaction with the time and author set on each change that can record them. Revisions already have both."""
+    """Return the transaction with the time and author set on each change that has fields for them. Revisions are left
+    unchanged, because they already have both.
+    """
     name = format_author_name(view, author)
 
     def set_author(change: Change) -> Change:

@@ -1,7 +1,7 @@
-"""The results that the decisions in this package return. `wire/messages` exports them as the replies to its requests.
+"""Defines the result types that the request handlers in this package return. `wire/messages` exports them as replies.
 
-They are sent between nodes of different versions, so a field may be added but never renamed or removed. The command line
-imports this module, which must therefore import only from `model`.
+The results are sent between nodes of different versions, so a field may be added but never renamed or removed. The CLI
+imports this module, so the module must import only from `model`.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ class VolumeView:
     trouble: str = ""
     """The error that currently prevents replication. Empty if replication works or is not enabled."""
     made: CsiVolume | None = None
-    """The CSI volume, if a plugin provides this volume. `volume` then holds only its name and nodes, and `homes`
-    describes its state on each node.
+    """The CSI volume, or None if the volume is not provided by a CSI plugin.
+
+    For a CSI volume, the `volume` field holds only the name and nodes, and `homes` describes the volume's state on each
+    node.
     """
     problem: str = ""
     """The reason no task may start with the volume. Empty if tasks may start."""
@@ -42,7 +44,9 @@ class DirectoryView:
     """One directory of a volume, as an operator sees it."""
 
     id: str
-    """`NODE` for the directory that tasks mount, otherwise `NODE:LOCATION`. Commands take it as an argument."""
+    """The directory's ID, which commands accept as an argument. It is `NODE` for the directory that tasks mount, and
+    `NODE:LOCATION` for any other directory.
+    """
     node_id: NodeId
     node: str
     role: str
@@ -56,10 +60,10 @@ class DirectoryView:
     """
     size_bytes: int | None
     written_at: Instant | None
-    """The time of the last write. Like the size, it is None if unknown."""
+    """The time of the last write to the directory, or None if it is unknown. An unknown size is also None."""
     snapshot_at: Instant | None = None
     volume: str = ""
-    """The engine volume that holds the directory, if it was quarantined."""
+    """The name of the Docker volume that holds the directory, if the directory was quarantined."""
     deletion: str = ""
     """The deletion status: `pending`, or the reason the node refused to delete it. Empty if no deletion was requested."""
 
@@ -71,7 +75,9 @@ class FileConsumer:
     service: str
     number: FileNumber
     is_current: bool = True
-    """Whether the service's version has the same content as the newest one. Their labels may still differ."""
+    """Whether the version of the secret or config that the service uses has the same content as the newest version. The
+    labels may still differ.
+    """
     is_updating: bool = False
     """Whether an update of the service is in progress or paused, so that some tasks may still have another version."""
 
@@ -124,8 +130,9 @@ class NetworkView:
     network: Network
     services: tuple[str, ...] = ()
     encryption: str = ""
-    """The encryption status: `encrypted`, `no`, or the nodes that cannot encrypt. Empty while no node supports
-    networks, and from older managers.
+    """The network's encryption status: `encrypted`, `no`, or a list of the nodes that cannot encrypt.
+
+    Empty if no node supports networks, or if the reply comes from a manager running an older version.
     """
 
 
@@ -180,8 +187,8 @@ class UnrotatedNode:
     name: str
     state: NodeState
     until: Instant
-    """The time at which the old root is dropped without waiting for this node. It does not apply while the node is
-    ready, since ready nodes are always waited for.
+    """The deadline after which the old root is dropped even if this node has no new certificate. The deadline does not
+    apply while the node is ready, because the rotation always waits for ready nodes.
     """
 
 
@@ -197,7 +204,7 @@ class RotationView:
     moved: int
     """The number of nodes that have a certificate from the new root."""
     waiting_for: tuple[UnrotatedNode, ...] = ()
-    """The first few remaining nodes: ready ones first, then offline ones."""
+    """The first few nodes that still need a certificate from the new root. Ready nodes are listed before offline nodes."""
     signers: tuple[str, ...] = ()
 
 

@@ -1,6 +1,6 @@
 """Computes the changes for requests about a volume's directories: list, promote, set the primary node, prune. Pure.
 
-These commands are the only way to accept older or empty data. None of them deletes anything except `prune`.
+These commands are the only way to make a volume use older or empty data. Only `prune` deletes anything.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ from swarm.plan.volumes.readiness import find_volume_problem, format_promotion_a
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:
-    """Return all directories of a volume, primary first. An empty volume that only holds a node's replicas is omitted."""
+    """Return all directories of a volume, with the primary directory first.
+
+    An empty Docker volume that exists on a node only to store replicas is omitted.
+    """
     views = [
         describe_directory(view, volume, one)
         for one in volume.directories
@@ -94,7 +97,7 @@ def _find_directory_by_id(view: StoreView, volume: Volume, id: str) -> VolumeDir
 def promote_directory(
     view: StoreView, volume: Volume, request: PromoteDirectoryParameters, ids: IdGenerator
 ) -> Transaction:
-    """Return the transaction that makes the chosen directory, or an empty one, the primary."""
+    """Return the transaction that makes the chosen directory, or a new empty directory, the volume's primary directory."""
     chosen = None if request.is_empty else _find_directory_by_id(view, volume, request.directory)
     node = find_node(view, request.directory if chosen is None else chosen.node_id)
     mounted = find_directory(volume, node.id)
@@ -149,9 +152,10 @@ def _find_same_snapshot(volume: Volume, directory: VolumeDirectory) -> VolumeDir
 def _promote_directory_on_node(
     view: StoreView, volume: Volume, node: Node, chosen_directory: VolumeDirectory | None, ids: IdGenerator
 ) -> Volume:
-    """Return the volume with the chosen directory on `node` as a primary.
+    """Return the volume with the chosen directory on `node` promoted to a primary directory.
 
-    The new primary replaces any of the same lineage and any on `node`, or else the first one. Other primaries are kept.
+    The new primary replaces any existing primary that is on `node` or whose data has the same origin. If there is no
+    such primary, it replaces the volume's first primary. All other primaries are kept.
     """
     own = None if chosen_directory is None else chosen_directory.marker.generation
     related = [it for it in volume.homes if own and it.generation and it.generation.volume_id == own.volume_id]
@@ -173,7 +177,9 @@ def _promote_directory_on_node(
 
 
 def _cancel_other_moves(view: StoreView, names: Iterable[str], primary_node_ids: Collection[NodeId]) -> list[Update]:
-    """Cancel the moves of volumes that were moving together with these, unless they target one of the new primary nodes."""
+    """Return the updates that cancel the moves of volumes that were being moved together with the named volumes. A move
+    to one of the new primary nodes is not canceled.
+    """
     changed = [volume for name in names if (volume := view.volumes.get_by_name(name)) is not None]
     others = {
         one.name: one for volume in changed for one in find_volumes_moving_together(view, volume) if one not in changed
@@ -230,8 +236,10 @@ def _build_declared_primary(
 
 
 def _has_only_old_data(view: StoreView, volume: Volume, node: Node) -> bool:
-    """Return True if a task on this node would start on stale data, or on an empty volume while a replica or old data
-    is there.
+    """Return True if a task on this node would not start on the volume's current data.
+
+    This is the case if the mounted directory holds stale data, or if it is empty while the node has a replica or old
+    data of the volume.
     """
     mounted = find_directory(volume, node.id)
     generation = None if mounted is None else mounted.marker.generation
@@ -271,7 +279,10 @@ def prune_directories(
 def check_primaries(
     view: StoreView, volume: Volume, scanned_directories: Mapping[NodeId, Iterable[VolumeDirectory]]
 ) -> None:
-    """Raise PRECONDITION unless the nodes' fresh scans show every primary that has a generation."""
+    """Raise PRECONDITION unless the nodes' latest scans confirm that each of the volume's primary directories still exists.
+
+    Primary directories that have no generation are not checked.
+    """
     for home in volume.homes:
         mounted = [one for one in scanned_directories.get(home.node_id, ()) if one.is_mounted_path]
         if home.generation is not None and not any(is_primary_of(one, home.generation) for one in mounted):

@@ -90,8 +90,8 @@ def find_volume(view: StoreView, name: str) -> Volume:
 def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids: IdGenerator) -> Transaction:
     """Return the transaction that starts moving a volume, along with all volumes that are colocated with it.
 
-    Moving a volume to its current node cancels a move. If its node has left the cluster, it fails over to the replica
-    on the target.
+    Moving a volume to its current node cancels a move in progress. If the volume's node has left the cluster, the
+    volume fails over to its replica on the target node.
     """
     volume, target = find_volume(view, name), find_node(view, target_node)
     colocated = find_colocated_volumes(view, volume)
@@ -110,9 +110,10 @@ def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids:
 def remove_volumes(
     view: StoreView, names: Iterable[str], force: bool = False
 ) -> tuple[tuple[VolumeView, ...], Transaction]:
-    """Return the volumes and the transaction that removes them. Raises PRECONDITION if a service uses one.
+    """Return the volumes and the transaction that removes them. Raises PRECONDITION if a service uses any of them.
 
-    A local volume is only forgotten. A CSI volume is deleted by its plugin, unless `force` is set.
+    For a local volume, only the cluster's record is removed. A CSI volume is also deleted by its plugin, unless `force`
+    is set.
     """
     found = [find_volume_view(view, name) for name in dict.fromkeys(names)]
     used = [one for one in found if one.services]
@@ -131,7 +132,11 @@ def remove_volumes(
 
 
 def _mark_volume_unlisted(volume: Volume) -> Volume:
-    """Clear everything except the reported directories, which keep a later service from starting on leftover data."""
+    """Return the record to keep for a removed volume, which retains little more than the directories that nodes have
+    reported.
+
+    The directories are kept so that a later service does not start on leftover data.
+    """
     ids = [home.generation.volume_id for home in volume.homes if home.generation is not None]
     return Volume(
         volume.name,

@@ -35,9 +35,10 @@ _ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, U
 def group_by_affinity(
     view: StoreView, service: Service, spec: ServiceSpec, tasks: Iterable[Task], claims: VolumeClaims
 ) -> Iterator[tuple[list[Task], VolumeAffinity | None]]:
-    """Split `tasks` into groups that may run on the same nodes, and yield each group with its node affinity.
+    """Split `tasks` into groups whose tasks may run on the same nodes, and yield each group with its node affinity.
 
-    Each affinity is computed lazily, so that it sees the claims made for the previous group.
+    Each affinity is computed lazily, so that it takes into account the volume claims recorded while placing the
+    previous group.
     """
     parts: dict[tuple[tuple[str, ...], frozenset[NodeId], str], list[Task]] = {}
     for task in tasks:
@@ -73,11 +74,13 @@ def _intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity |
 
 
 def _find_nodes_in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
-    """Return the usable nodes on which the task would write alongside another task of its slot, such as one that came
-    back with its node.
+    """Return the usable nodes that the task must avoid because another task of the same slot is there.
 
-    A task with the desired state READY may use such a node, because it starts later. A step of a start-first update is
-    meant to overlap with the outdated task, and so is a task that replaces the step.
+    On such a node, both tasks would write to the same volume. This happens, for example, when a lost node returns with
+    an old task still on it.
+
+    There are two exceptions. A task with the desired state READY may use such a node, because it starts later. A task
+    created by a start-first update is meant to overlap with the outdated task, and so is any task that replaces it.
     """
     orders = [config.order for config in (service.spec.update, service.spec.rollback) if config is not None]
     if task.desired is TaskState.READY or (task.origin is TaskOrigin.UPDATE and UpdateOrder.START_FIRST in orders):
@@ -91,7 +94,9 @@ def _find_nodes_in_use(view: StoreView, service: Service, task: Task) -> frozens
 
 
 def _has_same_template(view: StoreView, task: Task, other_task: Task) -> bool:
-    """Return whether both tasks have the same task spec. Their revisions may still differ, since scaling creates one."""
+    """Return whether both tasks have the same task spec. Their revisions may still differ, because scaling a service
+    creates a new revision.
+    """
     first, second = view.spec_of(task), view.spec_of(other_task)
     return first is None or second is None or first.task == second.task
 

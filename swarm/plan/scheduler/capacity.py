@@ -17,11 +17,13 @@ from swarm.plan.scheduler.requirements import NodeRequirements
 
 _NO_HOST_PORTS: frozenset[HostPort] = frozenset()
 _NO_GENERIC_RESOURCES: generic_resources.FreeGenericResources = {}
-"""The empty set of generic resources. All nodes without any can share it, because nothing is ever claimed from it."""
+"""A shared empty set of generic resources, for nodes that have none. Sharing is safe because nothing is ever claimed
+from it.
+"""
 
 
 class NodeCapacity:
-    """A node's free capacity. `key` is its load packed as a rank; see `rank.py`."""
+    """A node's free capacity. `key` is the node's load, packed into a single integer for ranking; see `rank.py`."""
 
     __slots__ = ("active", "generic", "index", "key", "memory_bytes", "nano_cpus", "node", "ports")
 

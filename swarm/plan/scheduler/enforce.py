@@ -35,9 +35,13 @@ from swarm.plan.scheduler.filters import has_scheduling_change
 
 REJECTION_MESSAGE = "rejected by the constraint enforcer"
 PLACEMENT_RACE_WINDOW_S = 60.0
-"""Seconds within which a placement planned before its node changed is either committed or abandoned."""
+"""The maximum time, in seconds, between a change to a node and the commit or rejection of a placement that was planned
+before that change.
+"""
 UNSET_DEADLINE = Instant(math.inf)
-"""The placeholder deadline for a node change that `plan` has not seen yet, since only `plan` knows the current time."""
+"""A placeholder deadline for a newly changed node. `plan` replaces it with the real deadline, because only `plan` knows
+the current time.
+"""
 
 
 @define
@@ -45,9 +49,13 @@ class EnforcerMemory:
     """The state that the constraint enforcer keeps between calls."""
 
     changed: dict[str, Instant] = field(factory=dict)
-    """The IDs of recently changed nodes, each with the time until which tasks placed for its old state may still arrive."""
+    """A mapping from the ID of each recently changed node to a deadline. Until the deadline, the node may still receive
+    tasks that were scheduled based on its old state.
+    """
     aside: frozenset[str] = frozenset()
-    """The quarantined services and nodes, which the enforcer has crashed on and no longer checks."""
+    """The IDs of the services and nodes that are quarantined because they caused the enforcer to crash. They are no
+    longer checked.
+    """
 
 
 class ConstraintEnforcer:
@@ -55,15 +63,17 @@ class ConstraintEnforcer:
 
     name = "enforce"
     slice_keys = 50
-    """The maximum number of nodes per call. With 100 tasks on each, this takes about 5 ms."""
+    """The maximum number of nodes processed per `plan` call. With 100 tasks per node, this takes about 5 ms."""
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[EnforcerMemory, Iterable[str]]:
         """Return the initial memory and keys, so that every node is checked."""
         return EnforcerMemory(aside=frozenset(aside)), [node.id for node in view.nodes()]
 
     def dirty(self, event: Event, memory: EnforcerMemory) -> Iterable[str]:
-        """Return a node's ID if it changed in a way that affects constraints or reservations, or received a task soon
-        after that.
+        """Return the IDs of the nodes to recheck after this event.
+
+        A node is rechecked when it changes in a way that affects constraints or reservations, and when it receives a
+        task soon after such a change.
         """
         before, after, changed = event.before, event.after, memory.changed
         if event.kind is Kind.TASK:

@@ -41,9 +41,13 @@ from swarm.plan.volumes.placement import VolumeAffinity
 
 MIB = 1 << 20
 NANO_CPUS_STEP = 10_000_000
-"""One hundredth of a core. Suggested CPU reservations are rounded down to this step, and memory to MiB, so that they fit."""
+"""One hundredth of a core, in nano-CPUs. Suggested CPU reservations are rounded down to a multiple of this value, and
+memory reservations to whole MiB, so that they fit on the node.
+"""
 NEW_NODE_COST = 1000
-"""The cost of adding a node. It exceeds that of any change to existing nodes and services, so it is suggested last."""
+"""The cost assigned to the remedy of adding a node. It is higher than the cost of any change to existing nodes and
+services, so adding a node is suggested last.
+"""
 
 
 @frozen
@@ -74,7 +78,7 @@ class PendingExplanation:
     """An explanation of why a task is pending."""
 
     nodes: tuple[NodeEvaluation, ...]
-    """The evaluation of every node, closest fit first, or of just the node that the task is preassigned to."""
+    """The evaluations of all nodes, closest fit first. If the task is preassigned to a node, only that node is evaluated."""
     change: str
     """A sentence describing the smallest change that would let the task be scheduled. Empty if a node can run it now."""
 
@@ -97,9 +101,9 @@ def explain_pending_task(view: StoreView, task: Task) -> PendingExplanation | No
 
 
 def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
-    """Suggest stop-first order if a start-first update's new task lacks only resources that the old task holds.
+    """Return a suggestion to use the stop-first update order, or an empty string if that would not help.
 
-    Otherwise return an empty string.
+    It helps if the new task of a start-first update lacks only resources that the old task holds.
     """
     service = view.service(task.service_id)
     if service is None or task.origin is not TaskOrigin.UPDATE:
@@ -133,7 +137,7 @@ def explain_spec_placement(
     node_id: NodeId = NO_NODE,
     affinity: VolumeAffinity | None = None,
 ) -> PendingExplanation:
-    """Explain where one more task with this spec could run, or whether it could run on `node_id` if that is given.
+    """Explain on which nodes one more task with this spec could run. If `node_id` is given, consider only that node.
 
     `service_id` identifies the service whose tasks count toward the per-node replica limit, and is None for a service
     that does not exist yet. `affinity` is the task's node affinity, which comes from its volumes or from a shared
@@ -297,8 +301,10 @@ def _suggest_constraint_remedy(constraint: Constraint, spec: ServiceSpec, host: 
 
 
 def _suggest_resource_remedy(demand: PlacementDemand, spec: ServiceSpec, capacity: NodeCapacity) -> tuple[str, int]:
-    """Describe what to free on the node, or the command that lowers the service's reservations to fit, and return it
-    with its cost.
+    """Return a remedy for insufficient resources on a node, and the remedy's cost.
+
+    The remedy either says which resources to free on the node, or gives the command that lowers the service's
+    reservations until they fit.
     """
     need, fixes, flags, cost = demand.need, list[str](), list[str](), 0
     if need.nano_cpus > capacity.nano_cpus:
@@ -335,7 +341,8 @@ def _format_update_command(spec: ServiceSpec, *flags: str) -> str:
 
 
 def _compute_shortfall_tenths(shortfall: int, requested: int) -> int:
-    """Return the missing fraction of a reservation in tenths, so that the node with the smallest shortfall is the
-    closest fit.
+    """Return the fraction of a requested reservation that a node lacks, in tenths.
+
+    The result is used to rank the node with the smallest shortfall as the closest fit.
     """
     return shortfall * 10 // requested

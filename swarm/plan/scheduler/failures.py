@@ -1,6 +1,7 @@
-"""Tracks recent task failures, so that a node on which a group's tasks keep failing is chosen last for more of them.
+"""Tracks recent task failures, so that the scheduler avoids nodes on which the tasks of a task group keep failing.
 
-The timestamps come from the task statuses, so a new leader that reads the stored history arrives at the same counts.
+Such nodes are chosen last for the group's new tasks. The timestamps come from the task statuses, so a new leader that
+reads the stored history arrives at the same counts.
 """
 
 from __future__ import annotations

@@ -86,7 +86,9 @@ def is_ready(node: Node) -> bool:
 
 
 def is_available_for(requirements: NodeRequirements, node: Node) -> bool:
-    """Return True if the node accepts this task. A drained node still accepts a task whose volume failed to move off it."""
+    """Return True if the node's state and availability allow it to accept this task. A drained node still accepts a
+    task whose volume could not be moved off the node.
+    """
     if is_ready(node):
         return True
     stay, is_drained = requirements.stay, node.spec.availability is Availability.DRAIN
@@ -149,8 +151,8 @@ def list_refused_privileges(requirements: NodeRequirements, node: Node) -> list[
 
 
 def list_missing_devices(requirements: NodeRequirements, description: NodeDescription) -> list[str]:
-    """Return the required devices that the node lacks. A node running an older version does not report its devices, so
-    it passes.
+    """Return the required devices that the node lacks. The result is empty for a node running an older version, because
+    such a node does not report its devices.
     """
     if description.version < REFUSED_PRIVILEGES_VERSION:
         return []
@@ -158,9 +160,10 @@ def list_missing_devices(requirements: NodeRequirements, description: NodeDescri
 
 
 def has_addresses(requirements: NodeRequirements, node: Node) -> bool:
-    """Return False if the node could serve the task's networks or published ports but is still waiting for its node number.
+    """Return True unless the node is still waiting for the node number that the task's networks or published ports require.
 
-    Nodes are numbered shortly after the first network or published port is created.
+    Only nodes that could otherwise serve those networks or ports fail this check. Nodes are numbered shortly after the
+    first network or published port is created.
     """
     plugins = node.description.plugins
     return bool(node.number) or not (
@@ -199,8 +202,9 @@ def has_free_ports(ports: Sequence[HostPort], capacity: NodeCapacity) -> bool:
 
 
 def find_capacity_failure(demand: PlacementDemand, capacity: NodeCapacity, replicas: int) -> Filter | None:
-    """Return the first filter that the node fails because of the tasks on it. `replicas` of those belong to the same
-    service.
+    """Return the first filter that the node fails because of the tasks already on it, or None.
+
+    `replicas` is the number of tasks on the node that belong to the service being placed.
     """
     if not has_resources(demand.need, capacity):
         return Filter.RESOURCES
@@ -271,7 +275,7 @@ def list_missing_plugins(requirements: NodeRequirements, description: NodeDescri
 def summarize_failures(
     requirements: NodeRequirements, counts: Mapping[Filter, int], nodes: Mapping[Filter, Iterable[str]]
 ) -> tuple[FilterRejection, ...]:
-    """Summarize the failed filters, most frequent first, each with a few of its `nodes` as examples."""
+    """Summarize the filters that nodes failed, most frequent first, with a few example nodes from `nodes` for each filter."""
     ordered = sorted((item for item in counts.items() if item[1]), key=lambda item: (-item[1], item[0]))
     return tuple(
         FilterRejection(

@@ -26,7 +26,7 @@ from swarm.plan.volumes.placement import VolumeAffinity
 PENDING_REASON_UPDATE_INTERVAL_S = 1.0
 """The minimum number of seconds between updates to the reason why a blocked group is pending."""
 SHARED_POOL_TASKS_MAX = 4096
-"""The task count above which a service always gets its own node pool when it places a task. See `_uses_shared_pool`."""
+"""The task count above which a service's tasks are always placed using a dedicated node pool. See `_uses_shared_pool`."""
 SHARED_POOL_TASKS_MIN = 16
 """The task count up to which a service always uses a shared node pool. See `_uses_shared_pool`."""
 
@@ -61,10 +61,11 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
 
 
 def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
-    """Assign tasks that are tied to specific nodes, such as by their volumes. Return the same result as `place_group`.
+    """Assign tasks that are tied to specific nodes, for example by their volumes.
 
-    One blocked task implies nothing about the next, so every task is examined. A call that exhausts the work budget has
-    always made progress, and the next call resumes where it stopped.
+    Return False if the plan's work budget ran out before the group was finished. Every task is examined, because a task
+    may fit even if the previous task did not. A call that exhausts the work budget has always made progress, and the
+    next call resumes where it stopped.
     """
     view, memory, service = scheduler_run.view, scheduler_run.memory, scheduler_run.view.service(group.service_id)
     assert service is not None, "the service must exist; the caller checks this"
@@ -109,8 +110,9 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
 def _prepare_placer(
     scheduler_run: SchedulerRun, demand: PlacementDemand, affinity: VolumeAffinity | None, node_counts: GroupNodeCounts
 ) -> GroupPlacer | None:
-    """Return a placer, restricted to the nodes of `affinity` if given, or None if filtering the nodes needs another
-    scheduler run.
+    """Return a `GroupPlacer` for the group, restricted to the nodes of `affinity` if that is given.
+
+    Return None if the nodes could not all be filtered in this scheduler run.
     """
     if affinity is None:
         pool = scheduler_run.memory.get_shared_pool(demand.need)
@@ -126,7 +128,9 @@ def _prepare_placer(
 def _finish_affinity_scan(
     scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec, scan: AffinityScan
 ) -> None:
-    """Finish a scan: forget the group if all its tasks were placed, otherwise keep it for a retry."""
+    """Finish a scan of a group's tasks that have node affinities. Forget the group if all its tasks were placed;
+    otherwise keep it for a retry.
+    """
     memory, group.scan = scheduler_run.memory, None
     if not group.tasks:
         memory.forget(key)
@@ -146,7 +150,9 @@ def _finish_affinity_scan(
 def _get_candidate_pool(
     scheduler_run: SchedulerRun, key: str, group: PendingGroup, demand: PlacementDemand
 ) -> tuple[NodePool, GroupNodeCounts] | None:
-    """Return the group's up-to-date node pool and its per-node counts, or None if updating the pool needs another call."""
+    """Return the group's up-to-date node pool and its task counts per node. Return None if the pool could not be fully
+    updated in this scheduler run.
+    """
     view, memory = scheduler_run.view, scheduler_run.memory
     faults = memory.find_faulty_nodes(key, group, view, scheduler_run.now)
     pool = memory.get_group_pool(key)
@@ -164,7 +170,11 @@ def _get_candidate_pool(
 
 
 def _uses_shared_pool(scheduler_run: SchedulerRun, group: PendingGroup) -> bool:
-    """Return True if reading the service's tasks is cheaper than building a dedicated pool, which examines every node."""
+    """Return True if the group should use a shared node pool rather than a dedicated pool.
+
+    A shared pool requires reading the service's tasks, while building a dedicated pool requires examining every node.
+    The cheaper option is chosen.
+    """
     tasks = scheduler_run.view.count_tasks_of_service(group.service_id)
     return tasks <= max(SHARED_POOL_TASKS_MIN, min(SHARED_POOL_TASKS_MAX, len(scheduler_run.memory.fleet) // 4))
 
@@ -183,7 +193,9 @@ def _load_group_counts(scheduler_run: SchedulerRun, group: PendingGroup) -> Grou
 
 
 def _place_pending_tasks(scheduler_run: SchedulerRun, group: PendingGroup, placer: GroupPlacer) -> bool:
-    """Place the group's next tasks. Return True if none remain or none fit, and False if the work budget ran out."""
+    """Place the group's next tasks. Return True if no task remains or no remaining task fits on any node, and False if
+    the work budget ran out.
+    """
     _assign_tasks(
         scheduler_run,
         group,
@@ -217,9 +229,10 @@ def _assign_tasks(scheduler_run: SchedulerRun, group: PendingGroup, tasks: Seque
 
 
 def _mark_group_blocked(scheduler_run: SchedulerRun, key: str, group: PendingGroup, placer: GroupPlacer) -> bool:
-    """Keep a group that no node can run for a later retry, and update its pending reason at most once a second.
+    """Mark a group as blocked because no node can run its tasks, so that it is retried later.
 
-    Return False if the work budget ran out before every task's reason was updated.
+    The tasks' pending reason is updated at most once a second. Return False if the work budget ran out before every
+    task's reason was updated.
     """
     memory = scheduler_run.memory
     memory.blocked[key] = None

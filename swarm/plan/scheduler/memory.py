@@ -1,8 +1,9 @@
 """Holds the state that the scheduler keeps between plans, and updates it from events.
 
-All of it can be rebuilt from the store, although recent failures only as far back as the task history goes. It exists
-so that the cost of an event depends only on what the event affects. Only the methods of `SchedulerMemory` modify it, in
-place: `handle_task_change` and `handle_node_change` for events, and the methods that `planner` calls during placement.
+The state can be rebuilt from the store, although recent failures can be recovered only as far back as the task history
+goes. Keeping the state means that the cost of an event depends only on what the event affects. Only the methods of
+`SchedulerMemory` modify the state, in place: `handle_task_change` and `handle_node_change` for events, and the methods
+that `planner` calls during placement.
 """
 
 from __future__ import annotations
@@ -51,7 +52,9 @@ class AffinityScan:
 
     left: dict[TaskId, None]
     wakeups: int
-    """The value of `SchedulerMemory.wakeups` when the scan started. If it has changed, tasks already examined may now fit."""
+    """The value of `SchedulerMemory.wakeups` when the scan started. If that counter has changed since, tasks that were
+    already examined may now fit on a node.
+    """
     may_explain: bool
     """Whether the tasks' pending reasons may be updated. False if they were last updated too recently."""
 
@@ -66,9 +69,10 @@ class PendingGroup:
         self.revision = revision
         self.tasks: dict[TaskId, None] = {}
         self.first: dict[TaskId, None] = {}
-        """The group's tasks that are steps of a rolling update.
+        """The group's tasks that were created by a rolling update.
 
-        They are placed first, because they replace placed tasks and the update is waiting for them.
+        These tasks are placed first, because they replace tasks that already have a node, and the update is waiting for
+        them.
         """
         self.error = ""
         """The reason why no node can run the remaining tasks. Empty unless the group is blocked."""
@@ -92,7 +96,7 @@ class PendingGroup:
         self.first.pop(id, None)
 
     def list_next_tasks(self, count_max: int) -> list[TaskId]:
-        """Return up to `count_max` tasks to place next, update steps first."""
+        """Return up to `count_max` tasks to place next, starting with the tasks created by a rolling update."""
         others = (id for id in self.tasks if id not in self.first) if self.first else self.tasks
         return list(islice(chain(self.first, others), count_max))
 
@@ -110,8 +114,8 @@ class SchedulerMemory:
         """The pending tasks that a new leader has not loaded yet, oldest last."""
         self.failures = RecentFailures()
         self.groups: dict[str, PendingGroup | TaskId] = {}
-        """The unassigned pending tasks, keyed by `service.revision`. To save memory, a group of one is stored as just
-        its task ID.
+        """The unassigned pending tasks, grouped by the key `service.revision`. To save memory, a group with a single
+        task is stored as just the task's ID.
         """
         self.queue: dict[str, None] = {}
         """The keys of the groups to plan, in order."""
@@ -128,7 +132,9 @@ class SchedulerMemory:
         self.settled: set[TaskId] = set()
         """The assignments that are known to be committed but whose events have not arrived yet."""
         self.needs: dict[RequirementsShape, NodeRequirements] = {}
-        """The cache of node requirements, keyed by shape. See `get_requirements`."""
+        """The cache of node requirements, keyed by the spec fields that determine them (`RequirementsShape`). See
+        `get_requirements`.
+        """
         self._pools: dict[str | NodeRequirements, NodePool] = {}
         self._histories_read: set[ServiceId] = set()
         self.wakeups = 0
@@ -175,8 +181,8 @@ class SchedulerMemory:
 
     # --- pending tasks ---------------------------------------------------------------------------------------------
     def add(self, task: Task) -> str:
-        """Add a pending task, which may be preassigned to a node. Return the key to plan, or an empty string if there
-        is none.
+        """Add a pending task, which may be preassigned to a node. Return the planner key under which to schedule it, or
+        an empty string if nothing needs planning.
         """
         if task.desired > COMPLETE:
             if task.desired == TaskState.SHUTDOWN:
@@ -198,7 +204,9 @@ class SchedulerMemory:
         return key
 
     def get_group(self, key: str, service_id: ServiceId, revision: RevisionNumber) -> PendingGroup:
-        """Return the group with this key, expanding it from a bare task ID if necessary."""
+        """Return the `PendingGroup` with this key. If the group is stored as a single task ID, convert it to a
+        `PendingGroup` first.
+        """
         found = self.groups[key]
         if isinstance(found, PendingGroup):
             return found
@@ -319,7 +327,9 @@ class SchedulerMemory:
         return self._requeue_waiting_tasks(after.id)
 
     def handle_service_removal(self, id: ServiceId) -> None:
-        """Forget that the service's history was loaded. Its pending tasks are removed by their own events."""
+        """Clear the flag that marks a removed service's task history as loaded. The service's pending tasks are removed
+        separately, when their own events arrive.
+        """
         self._histories_read.discard(id)
 
     # --- assignments in flight -------------------------------------------------------------------------------------
@@ -340,7 +350,9 @@ class SchedulerMemory:
 
     # --- requirements and pools ------------------------------------------------------------------------------------
     def get_demand(self, spec: ServiceSpec, view: StoreView) -> PlacementDemand:
-        """Return the spec's full placement requirements. All specs with the same shape share one `NodeRequirements` object."""
+        """Return the spec's full placement requirements. Specs with equal node requirements share one
+        `NodeRequirements` object.
+        """
         return PlacementDemand(
             self.get_requirements(spec, view), list_host_ports(spec), spec.task.placement.max_replicas
         )

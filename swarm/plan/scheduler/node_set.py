@@ -22,8 +22,8 @@ from swarm.plan.scheduler.filters import is_ready
 from swarm.plan.scheduler.requirements import NodeRequirements
 
 CHANGE_LOG_ENTRIES_PER_NODE_MAX = 4
-"""The number of change log entries per node above which the older half is dropped. A pool that has not read them is
-rebuilt.
+"""The maximum length of the node change log, in entries per node. When the log grows beyond this, its older half is
+dropped, and any pool that had not read the dropped entries is rebuilt.
 """
 CHANGE_LOG_ENTRIES_MIN = 10_000
 """The number of change log entries that are allowed in addition to the per-node allowance before the log is trimmed."""
@@ -123,7 +123,8 @@ class NodeSet:
             index.remove(capacity)
 
     def find_candidate_indexes(self, requirements: NodeRequirements) -> list[int] | None:
-        """Return the sorted indexes of the only nodes that can satisfy the constraints, without examining any other node.
+        """Return the sorted indexes of the nodes that can satisfy the constraints, using the attribute indexes instead
+        of scanning all nodes.
 
         Return None if no constraint narrows the choice, in which case any node may fit.
         """

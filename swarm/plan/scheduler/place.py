@@ -1,9 +1,9 @@
 """Chooses nodes for a group of tasks, one task at a time, always taking the best node.
 
-`SharedPoolPicker` works on a pool shared by all services with the same requirements. Nodes without tasks of the group's
-service come from the pool's heap, and the few others from a small heap private to the group. `GroupPoolPicker` works on
-a pool dedicated to the group. Both choose the same nodes and differ only in cost. See `rank.py` for the node ordering
-and `pools.py` for the heaps.
+`SharedPoolPicker` works on a pool shared by all services with the same requirements. It takes nodes that have no task
+of the group's service from the pool's heap, and keeps the few nodes that do in a small private heap. `GroupPoolPicker`
+works on a pool dedicated to the group. Both pickers choose the same nodes and differ only in cost. See `rank.py` for
+the node ordering and `pools.py` for the heaps.
 """
 
 from __future__ import annotations
@@ -30,11 +30,13 @@ the generic resources claimed.
 
 
 def pick_nodes_for_singletons(pool: NodePool, count: int) -> list[NodeChoice]:
-    """Choose nodes for up to `count` tasks, each the only task of its service, from a shared pool without preferences.
+    """Choose nodes for up to `count` tasks, where each task is the only task of its service.
 
-    Each task gets the pool's best node, exactly as `GroupPlacer` would choose it. Return fewer choices if no node can
-    run another task. Most services in a large cluster are like this, and 10,000 of them are placed in 0.1 s instead of
-    0.5 s.
+    `pool` must be a shared pool without placement preferences. Each task gets the pool's best node, exactly as
+    `GroupPlacer` would choose it. Return fewer choices if no node can run another task.
+
+    Most services in a large cluster have a single task, and this function places 10,000 of them in 0.1 s instead of 0.5
+    s.
     """
     leaf = pool.leaves[()]
     heap, stored, rooms, need = leaf.heap, leaf.stored, pool.fleet.rooms, pool.demand.need
@@ -71,7 +73,10 @@ def pick_nodes_for_singletons(pool: NodePool, count: int) -> list[NodeChoice]:
 
 
 class SharedPoolPicker:
-    """A picker of nodes for one group from one leaf of a shared pool. `close` returns the nodes it removed to the pool."""
+    """Picks nodes for one task group from one `PoolLeaf` of a shared node pool.
+
+    The picker temporarily removes nodes from the pool. Call `close` to put them back.
+    """
 
     def __init__(self, pool: NodePool, leaf: PoolLeaf, demand: PlacementDemand, group: GroupNodeCounts) -> None:
         self._pool = pool
@@ -153,7 +158,7 @@ class SharedPoolPicker:
 
 
 class GroupPoolPicker:
-    """A picker of nodes from one leaf of a group's dedicated pool. This is the fast path for large services.
+    """Picks nodes from one `PoolLeaf` of a task group's dedicated node pool. This is the fast path for large services.
 
     It places 50,000 tasks on 1,000 nodes in 0.2 s, and one additional task in 0.05 ms. `SharedPoolPicker` must read all
     of the service's tasks in each plan, and would take 1.1 s, plus 17 ms for each replaced task.

@@ -1,5 +1,5 @@
-"""Maintains node pools: the nodes that pass the filters for one set of requirements, in heaps with the least loaded
-node on top.
+"""Maintains node pools. A pool holds the nodes that pass the filters for one set of requirements, in heaps with the
+least loaded node on top.
 
 Nodes are filtered once per set of requirements, and after that only when they change. A heap entry may be lower than
 the node's true rank but is never higher. Claiming resources makes a node a worse choice, which each pool detects when
@@ -27,7 +27,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand
 POOL_ENTRIES_MAX = 1_500_000
 """The maximum number of node entries across all pools, about 120 MB. The least recently used pools are dropped first."""
 HEAP_EXCESS_STALE_ENTRIES_MAX = 16
-"""The number by which a heap's stale entries may exceed its valid ones before it is rebuilt."""
+"""The maximum amount by which a heap's stale entries may outnumber its valid entries before the heap is rebuilt."""
 
 
 class PoolLeaf:
@@ -66,8 +66,8 @@ class NodePool:
         self.rejected: dict[int, Filter] = {}
         """The rejected nodes, each with the first filter it failed when it was last examined."""
         self.changes = 0
-        """A counter that is incremented whenever the pool reads changes, so that callers can tell whether derived
-        results are stale.
+        """A counter that is incremented whenever the pool applies node changes. Callers use it to detect that results
+        derived from the pool are stale.
         """
         self._leaf_of: dict[int, PoolLeaf] = {}
         self._spreads = bool(demand.need.preferences)
@@ -138,7 +138,7 @@ class NodePool:
         return examined
 
     def _evaluate_node(self, index: int, view: StoreView, building: bool = False) -> None:
-        """Run the filters on one node, and then add it, remove it or improve its rank."""
+        """Run the filters on one node. Depending on the result, add the node to the pool, remove it, or improve its rank."""
         room, group = self.fleet.rooms[index], self.group
         if not building:
             self.rejected.pop(index, None)
@@ -187,7 +187,9 @@ class NodePool:
 
 
 class GroupNodeCounts:
-    """One task group's per-node counts of its service's active tasks and of its recent failures."""
+    """The per-node statistics of one task group: the number of active tasks of its service, and the number of its
+    recent failures.
+    """
 
     __slots__ = ("counts", "faults", "service_id")
 
@@ -199,7 +201,9 @@ class GroupNodeCounts:
         """The number of recent failures by node index, for faulty nodes only."""
 
     def get_group_rank(self, index: int) -> int:
-        """Return the group-specific, most significant part of the node's rank."""
+        """Return the part of the node's rank that is specific to this task group. It forms the most significant bits of
+        the rank.
+        """
         return pack_group_rank(self.faults.get(index, 0), self.counts.get(index, 0))
 
     def load_count(self, capacity: NodeCapacity, view: StoreView) -> int:

@@ -29,7 +29,7 @@ class NodePicker(Protocol):
     """A source of nodes for tasks: one heap, or a tree of heaps."""
 
     def peek_best(self) -> tuple[int, NodeCapacity] | None:
-        """Return the rank and the best node without claiming it, or None if no suitable node remains."""
+        """Return the best node's rank and capacity without claiming the node, or None if no suitable node remains."""
         ...
 
     def record_placement(self, capacity: NodeCapacity) -> None:
@@ -43,8 +43,8 @@ class PreferenceBranch:
     """
 
     def __init__(self, children: Mapping[str, tuple[int, NodePicker]]) -> None:
-        """Create a branch. `children` maps each label value to that child's task count for the service, and its node
-        picker.
+        """Create a branch. `children` maps each label value to a pair: the number of the service's tasks under that
+        child, and the child's node picker.
         """
         self._heap: list[tuple[int, int, str, NodePicker]] = []
         for value, (count, taker) in children.items():
@@ -85,9 +85,9 @@ class _FullBranch:
 def build_preference_tree(
     leaves: Mapping[PreferencePath, NodePicker], counts: Mapping[PreferencePath, int], depth: int
 ) -> NodePicker:
-    """Build the preference tree over leaves whose paths have `depth` values.
+    """Build the tree of placement preferences from its leaves. Each leaf's path consists of `depth` label values.
 
-    `counts` holds the service's task count per path, over all nodes.
+    `counts` holds the service's task count for each path, counted over all nodes.
     """
     full = _FullBranch()
     everywhere: dict[PreferencePath, NodePicker] = {**dict.fromkeys(counts, full), **leaves}

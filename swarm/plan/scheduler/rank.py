@@ -32,8 +32,8 @@ def pack_load_key(index: int, active_tasks: int, reserved_share: int) -> int:
 
 
 def compute_used_share(used: int, total: int) -> int:
-    """Return the used fraction of `total`, scaled to the range 0 to `RESERVED_SHARE_MAX`. A total of zero is full as soon as
-    anything is used.
+    """Return `used / total`, scaled to the range 0 to `RESERVED_SHARE_MAX`. If `total` is zero, any usage counts as
+    fully used.
     """
     if used <= 0:
         return 0
@@ -41,8 +41,10 @@ def compute_used_share(used: int, total: int) -> int:
 
 
 def pack_group_rank(faults: int, count: int) -> int:
-    """Pack the group-specific part of a node's rank: its recent failures (0 unless it is faulty), then the service's
-    task count.
+    """Pack the group-specific part of a node's rank into an integer.
+
+    `faults` is the more significant field: the number of recent failures on the node, or 0 if the node is not
+    considered faulty. `count` is the number of the service's tasks on the node.
     """
     return faults << _SERVICE_TASK_COUNT_BITS | count
 

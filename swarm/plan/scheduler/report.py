@@ -16,15 +16,17 @@ _NO_PATH: PreferencePath = ()
 
 
 class PlacementReasons:
-    """A cache of the reasons for placements from one pool, so that equal reasons share one object."""
+    """A cache of the `TaskReason` objects that explain placements from one node pool, so that equal reasons share one
+    object.
+    """
 
     def __init__(self, pool: NodePool) -> None:
         self._preferences = pool.demand.need.preferences
         self._candidates = pool.candidate_count
         self._reasons: dict[tuple[int, int, PreferencePath], TaskReason] = {}
         self._latest: tuple[int, int, TaskReason] | None = None
-        """The most recent reason, if there are no preferences. Nodes fill up evenly, so the next reason is usually the
-        same.
+        """The most recently built placement reason, cached only if the service has no placement preferences. Nodes fill
+        up evenly, so the next reason is usually the same.
         """
 
     def get_reason(self, capacity: NodeCapacity, replicas: int, active_tasks: int) -> TaskReason:

@@ -1,8 +1,8 @@
-"""Computes, once per spec, what a task requires of a node.
+"""Computes what a task requires of a node, once per spec.
 
-`NodeRequirements` holds the requirements that many services can have in common. Its shape is the key under which those
-services share a pool of candidate nodes. `PlacementDemand` adds the requirements specific to one service: its host
-ports and its per-node replica limit.
+`NodeRequirements` holds the requirements that many services can have in common. Services with equal requirements have
+the same cache key (`RequirementsShape`) and share a pool of candidate nodes. `PlacementDemand` adds the requirements
+specific to one service: its host ports and its per-node replica limit.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ _NO_CONSTRAINTS = ConstraintMatcher(())
 
 @frozen(eq=False)
 class NodeRequirements:
-    """The requirements that a task places on a node. Compared by identity, because the scheduler keeps one object per
-    shape.
+    """The requirements that a task places on a node. Instances are compared by identity, because the scheduler keeps
+    only one instance for each distinct set of requirements.
     """
 
     matcher: ConstraintMatcher
@@ -61,7 +61,8 @@ class NodeRequirements:
     preferences: tuple[str, ...]
     """The labels to spread tasks over, highest priority first.
 
-    Invalid preferences are omitted, as are any beyond the limit that an older version accepted.
+    Invalid preferences are omitted. So are preferences beyond the maximum number, which an older version may have
+    accepted.
     """
     runtime: str
     nano_cpus: int
@@ -70,7 +71,9 @@ class NodeRequirements:
     volume_drivers: tuple[str, ...]
     log_driver: str
     number_max: int | None
-    """The highest node number that has addresses on all of the task's networks, or None if the task has no networks."""
+    """The highest node number for which all of the task's networks have an address range, or None if the task has no
+    networks.
+    """
     needs_tunnels: bool
     """Whether one of the task's networks must be encrypted."""
     version: int
@@ -97,12 +100,12 @@ class PlacementDemand:
 
     @property
     def can_exhaust_node(self) -> bool:
-        """Whether this service's tasks can exhaust a node's capacity for more of them."""
+        """Whether placing this service's tasks on a node can leave the node unable to accept more of them."""
         return self.need.reserves or bool(self.ports) or self.max_replicas > 0
 
 
 def compute_requirements_key(spec: ServiceSpec, networks: NetworkTable) -> RequirementsShape:
-    """Return the cache key for a service's `NodeRequirements`. Specs with equal shapes have the same requirements."""
+    """Return the cache key for a service's `NodeRequirements`. Specs with equal keys have the same requirements."""
     # This runs for every group, so the most common runtime, a plain process, skips the extra calls.
     task = spec.task
     reserved, placement, is_process = task.resources.reservations, task.placement, type(task.runtime) is ProcessSpec

@@ -1,8 +1,9 @@
 """Places a sidecar task on the same node as the task whose network namespace it shares. Pure.
 
-The two tasks have the same slot number, like a VPN container and the container behind it. A network namespace exists on
-only one host, so no other node will do, and the sidecar waits until the owner of the namespace has been placed. If the
-sidecar has local volumes, the owner is placed on the node that holds them.
+The two tasks have the same slot number. A typical pair is a VPN container and a container whose traffic goes through
+it. A network namespace exists on only one host, so the sidecar cannot run on any other node, and it waits until the
+task that owns the namespace has been placed. If the sidecar has local volumes, the owning task is placed on the node
+that holds them.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def has_node_affinity(view: StoreView, spec: ServiceSpec) -> bool:
 
 
 def compute_sidecar_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> VolumeAffinity | None:
-    """Return the affinity of a sidecar in this slot to the node of the task whose network it shares.
+    """Return the node affinity that ties a sidecar task to the node of the task whose network namespace it shares.
 
     The affinity allows no node while that task is unassigned. Return None for tasks that have their own network
     namespace.
@@ -61,10 +62,10 @@ def compute_sidecar_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> 
 
 
 def compute_network_owner_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> VolumeAffinity | None:
-    """Return a task's affinity to the nodes that hold its sidecars' volumes, since the sidecars could not start
-    anywhere else.
+    """Return the node affinity that ties a task to the nodes that hold its sidecars' volumes.
 
-    Return None if there are no such volumes. If the volumes are on different nodes, the first ones take precedence.
+    The sidecars must run on the same node as the task, and could not start anywhere else. Return None if the sidecars
+    have no such volumes. If the volumes are on different nodes, the volumes found first take precedence.
     """
     nodes: frozenset[NodeId] = frozenset()
     texts: list[str] = []

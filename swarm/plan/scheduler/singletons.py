@@ -1,6 +1,7 @@
 """Schedules tasks that are the only task of their service. This is the fast path for most services in a large cluster.
 
-It places 10,000 such tasks in 0.1 s. The general path in `groups.py` would take 0.5 s, with turns of 50 ms.
+It places 10,000 such tasks in 0.1 s. The general path in `groups.py` would take 0.5 s, and block the event loop for 50
+ms at a time.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from swarm.plan.scheduler.turn import SchedulerRun, new_assign
 
 
 def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[str]:
-    """Place tasks that are the only task of their service. Return the keys that need the general path.
+    """Place tasks that are the only task of their service. Return the keys of the groups that must go through
+    `place_group` instead.
 
-    Most groups in a busy cluster are like this, and can skip the steps that a larger group needs. Consecutive tasks
-    with the same requirements are placed together.
+    Most groups in a busy cluster have a single task, and can skip the steps that a larger group needs. Consecutive
+    tasks with the same requirements are placed together.
     """
     task_of, lone_spec = scheduler_run.view.task, scheduler_run.view.get_sole_task_spec
     waiting, failures = scheduler_run.memory.groups, scheduler_run.memory.failures.by_group
@@ -66,7 +68,9 @@ def _place_batch_or_quarantine(
 def _place_batch(
     scheduler_run: SchedulerRun, requirements: NodeRequirements, batch: list[tuple[str, Task]]
 ) -> list[str]:
-    """Place singleton tasks that have the same requirements. Return the keys that need the general path."""
+    """Place a batch of tasks that have the same requirements and are each the only task of their service. Return the
+    keys of the groups that must go through `place_group` instead.
+    """
     pool = _get_singleton_pool(scheduler_run, requirements)
     if pool is None:
         return [key for key, _ in batch]

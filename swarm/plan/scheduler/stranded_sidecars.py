@@ -1,8 +1,9 @@
-"""Rejects sidecar tasks that are waiting on a node for a network namespace whose owner is on another node. Pure.
+"""Rejects stranded sidecar tasks. Pure.
 
-The scheduler places both tasks on the same node. Before the sidecar has started, however, the owner may fail or be
-drained and be rescheduled elsewhere. A sidecar that is already running is left to its node, which stops it when the
-namespace goes away.
+A sidecar is stranded if it is waiting to join the network namespace of a task that is on another node. The scheduler
+places both tasks on the same node. Before the sidecar has started, however, the task that owns the namespace may fail
+or be drained and be rescheduled elsewhere. A sidecar that is already running is left to its node, which stops it when
+the namespace goes away.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from swarm.plan.scheduler.sidecars import compute_sidecar_affinity, get_network_
 
 @define
 class SidecarIndex:
-    """An index of which services share the network namespace of which others."""
+    """An index from each service to the sidecar services that share its network namespace."""
 
     aside: frozenset[str] = frozenset()
-    """The IDs of the quarantined services, which the planner has crashed on."""
+    """The IDs of the services that are quarantined because they caused the planner to crash."""
     names: dict[ServiceId, str] = field(factory=dict)
     """The name of every service, by ID."""
     followers: dict[str, set[ServiceId]] = field(factory=lambda: defaultdict(set))
@@ -65,7 +66,10 @@ class StrandedSidecarPlanner:
         return memory, [id for ids in memory.followers.values() for id in ids]
 
     def dirty(self, event: Event, memory: SidecarIndex) -> Iterable[str]:
-        """When a task has just been assigned, return its sidecar services, plus its own service if that is a sidecar."""
+        """Return the IDs of the sidecar services to recheck when a task has just been assigned to a node.
+
+        These are the sidecars of the task's service, and the service itself if it is a sidecar.
+        """
         if event.kind is Kind.TASK:
             before, after = event.before, event.after
             if memory.followers and isinstance(after, Task) and after.node_id:
@@ -99,8 +103,10 @@ class StrandedSidecarPlanner:
 
 
 def find_stranded_sidecars(view: StoreView, id: ServiceId) -> Iterable[tuple[Task, str]]:
-    """Yield this service's unstarted tasks that are on a different node than their network's owner, each with an error
-    message.
+    """Yield the sidecar service's stranded tasks, each with an error message.
+
+    A task is stranded if it has not started and is on a different node from the task whose network namespace it must
+    join.
     """
     for task in view.tasks_of_service(id):
         spec = view.spec_of(task) if task.is_live and _has_yet_to_start(task) else None

@@ -44,7 +44,9 @@ class SchedulerRun:
         self.confirmed = TaskStatus(TaskState.ASSIGNED, at=now, message=CONFIRMED_MESSAGE, applied_at=now)
         self.claims: VolumeClaims = {}
         self._confirmed_on: Counter[tuple[NodeId, ServiceId]] = Counter()
-        """The number of tasks confirmed in this scheduler run, by node and service. The store does not count them yet."""
+        """The number of preassigned tasks that this scheduler run has confirmed, by node and service. The store's task
+        counts do not include them yet.
+        """
         self.on_its_node = TaskReason(
             ReasonCode.PLACED, "preassigned to this node, which meets the task's requirements"
         )
@@ -64,7 +66,9 @@ class SchedulerRun:
             self.groups.append((Advance(id, status=status),))
 
     def confirm(self, task: Task) -> None:
-        """Run all filters for a preassigned task on its node only, then assign it or record why it must wait."""
+        """Check a preassigned task against its node, using all filters. Assign the task if the node passes, and
+        otherwise record why the task must wait.
+        """
         memory, id = self.memory, task.id
         spec, room = self.view.spec_of(task), memory.fleet.get(task.node_id)
         if spec is None:
@@ -121,5 +125,7 @@ def _prepend_replacement_reason(placement_reason: TaskReason, previous_reason: T
 
 
 def _get_creation_reason(reason: TaskReason) -> str:
-    """Return the text that says why the task was created, even if its reason has since been replaced while it was pending."""
+    """Return the text that says why the task was created. This works even if the scheduler has since replaced the
+    reason with an explanation of why the task is pending.
+    """
     return reason.made or ("" if reason.code in (ReasonCode.NO_NODE, ReasonCode.PLACED) else reason.text)

@@ -40,8 +40,8 @@ DEFAULT_UPDATE_CONFIG = UpdateConfig()
 CLOCK_SKEW_TOLERANCE_S = 1.0
 """The tolerated clock skew in seconds.
 
-A timestamp further in the future than any configured wait can explain was written by another clock, or before this
-clock was set back.
+A timestamp may be in the future by at most the configured wait plus this tolerance. A later timestamp must have come
+from another host's clock, or from before this host's clock was set back.
 """
 
 
@@ -49,14 +49,16 @@ class NodeCondition(Enum):
     """The condition of a node, as it affects the tasks on it."""
 
     FINE = "fine"
-    """The task can stay. This also applies to unassigned tasks, and to paused, unknown and briefly unreachable nodes."""
+    """The task can stay on its node. This condition also covers unassigned tasks, and nodes that are paused, in the
+    UNKNOWN state or only briefly unreachable.
+    """
     DRAINED = "drained"
     LOST = "lost"
     """The node is removed, down, or has been unreachable for longer than the service tolerates."""
 
 
 _NodeOutlook: TypeAlias = "tuple[NodeCondition, Instant | None]"
-"""A node's condition, and the time at which its tasks will be considered lost, if any."""
+"""A node's condition, paired with the time at which its tasks will be considered lost, or None if there is no such time."""
 _HEALTHY_OUTLOOK: _NodeOutlook = (NodeCondition.FINE, None)
 
 
@@ -143,7 +145,7 @@ class ServiceContext:
 
     @property
     def update_config(self) -> UpdateConfig:
-        """The settings of the current update or rollback, or of the next update."""
+        """The update settings that apply: those of the update or rollback in progress, or else those for the next update."""
         return (self.spec.rollback if self.rolling_back else self.spec.update) or DEFAULT_UPDATE_CONFIG
 
     @property
@@ -221,12 +223,12 @@ class ServiceContext:
         return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), lost_at
 
     def compute_loss_time(self, status: NodeStatus) -> Instant | None:
-        """Return when an unreachable node's unleased tasks should be replaced, or None if the node is not known to be
-        unreachable.
+        """Return the time at which an unreachable node's tasks should be replaced, or None if the node is not known to
+        be unreachable.
 
-        Without `replace_after_s`, tasks are replaced when the node is declared DOWN. Otherwise the delay is measured
-        from when the node stopped responding. A node is declared DOWN three heartbeat periods after that, so those
-        periods are subtracted for a DOWN node.
+        This applies to tasks that hold no at-most-one lease. Without `replace_after_s`, tasks are replaced when the
+        node is declared DOWN. Otherwise the delay is measured from when the node stopped responding. A node is declared
+        DOWN three heartbeat periods after that, so those periods are subtracted for a DOWN node.
         """
         if not status.state.is_unreachable:
             return None
@@ -241,7 +243,7 @@ class ServiceContext:
 
     # --- clocks ----------------------------------------------------------------------------------------------------
     def correct_for_skew(self, instant: Instant, wait_s: float) -> Instant:
-        """Return the time from which a wait of `wait_s` seconds should be measured, given that it started at `instant`.
+        """Return the start time of a wait of `wait_s` seconds that began at `instant`, corrected for clock skew.
 
         A timestamp too far ahead of this leader's clock is treated as long past. Clock skew can therefore at most
         double the wait, rather than extend it by the full skew.
@@ -294,7 +296,9 @@ class ServiceContext:
         return node is not None and satisfies_constraints(node, self.spec.task.placement.constraints)
 
     def group_tasks_by_node(self) -> dict[NodeId, list[Task]]:
-        """Return the service's tasks grouped by node, covering every node and any removed node that still has tasks."""
+        """Return the service's tasks grouped by node ID. There is an entry for every node in the cluster, and for each
+        removed node that still has tasks.
+        """
         on_nodes: dict[NodeId, list[Task]] = {node.id: [] for node in self.view.nodes()}
         for task in self.view.tasks_of_service(self.service.id):
             on_nodes.setdefault(task.node_id, []).append(task)

@@ -47,7 +47,7 @@ class GlobalPlanner(Orchestrator):
         return affects_eligibility(before, after)
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
-        """Plan the task on one node. During an update, the node is planned together with the others."""
+        """Plan the service's task on one node. During an update, the node is instead planned together with all other nodes."""
         slot = _reconcile_node(ctx, load_slot(ctx, slot_id))
         if ctx.is_updating:
             return slot_id  # even without a slot: if a step's node is gone, the next step must start
@@ -82,9 +82,9 @@ class GlobalPlanner(Orchestrator):
 
 
 def _get_eligible_slot(ctx: ServiceContext, slot_id: SlotId) -> Slot | None:
-    """Return the slot if its node may have a task, otherwise None.
+    """Return the slot of a global service if the slot's node may run a task, otherwise None.
 
-    Unlike `_reconcile_node`, this has no side effects, because one turn may read a slot twice.
+    Unlike `_reconcile_node`, this function has no side effects, because a slot may be read twice in one planner call.
     """
     slot = load_slot(ctx, slot_id)
     return (

@@ -42,7 +42,9 @@ from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
 CACHED_JOB_COMPLETIONS_MIN = 100
-"""The number of completions from which a job's state is cached between calls. Rescanning a smaller job takes only 0.2 ms."""
+"""The minimum number of required completions at which a job's state is cached between planner calls. Rescanning a
+smaller job takes only 0.2 ms.
+"""
 
 
 class SlotProgress(Enum):
@@ -86,7 +88,9 @@ class JobsPlanner(Orchestrator):
         return affects_eligibility(before, after)
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
-        """Defer the slot to the planning of the whole service, because one task finishing allows the next to start."""
+        """Return the slot so that it is planned together with the whole job. A job's slots cannot be planned
+        individually, because one task finishing allows the next task to start.
+        """
         return slot_id
 
     def work(self, work: ServiceWork) -> Slices[None]:
@@ -106,7 +110,10 @@ def filter_current_run(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]
 
 # --- replicated jobs -----------------------------------------------------------------------------------------------
 def _plan_replicated_job(work: ServiceWork, mode: ReplicatedJob) -> Slices[None]:
-    """Examine every slot once, and after that only the slots that change. Start new tasks as others finish."""
+    """Plan a replicated job, starting new tasks as running tasks finish.
+
+    Every slot is examined once. After that, only the slots that change are examined.
+    """
     active: set[int] = set()
     """The slots whose task is running or about to run."""
     free = 0
@@ -166,9 +173,9 @@ def _load_numbered_slot(ctx: ServiceContext, slot_number: int) -> Slot:
 
 
 def _load_current_run_slot(ctx: ServiceContext, slot_id: SlotId, tasks: Iterable[Task]) -> Slot:
-    """Return the slot with only the current run's tasks, and stop the tasks of runs that are over.
+    """Return the slot with only the current run's tasks, and stop any tasks from earlier runs.
 
-    Those tasks are kept as history as long as the job still has this slot.
+    The tasks from earlier runs are kept as history as long as the job still has this slot.
     """
     mode, slot = ctx.spec.mode, build_slot(ctx.service.id, slot_id, filter_current_run(ctx, tasks))
     is_over = isinstance(mode, ReplicatedJob) and slot.number >= mode.total_completions
@@ -220,9 +227,9 @@ def _plan_global_job_slots(ctx: ServiceContext, slots: Mapping[SlotId, Collectio
 
 # --- schedules -----------------------------------------------------------------------------------------------------
 def _plan_scheduled_runs(work: ServiceWork) -> Slices[None]:
-    """Plan each open run of a scheduled job, and stop the remaining tasks of all other runs.
+    """Plan each active run of a scheduled job, and stop the remaining tasks of all other runs.
 
-    There is no open run between two scheduled times, and there can be several if runs may overlap.
+    A job has no active run between two scheduled runs, and can have several if runs may overlap.
     """
     work.take_changed()
     service, draft = work.ctx.service, work.draft
@@ -251,7 +258,9 @@ def _plan_scheduled_runs(work: ServiceWork) -> Slices[None]:
 
 # --- one slot ------------------------------------------------------------------------------------------------------
 def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
-    """Restart, move or promote the slot's task as needed. Return the slot's resulting progress."""
+    """Restart or move the slot's task, or let it start if it is waiting in READY, as needed. Return the slot's
+    resulting progress.
+    """
     progress = get_slot_progress(slot)
     over = [task for task in slot.live if task.status.state.is_terminal]
     standing = [task for task in slot.live if not task.status.state.is_terminal]
@@ -280,7 +289,10 @@ def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
 
 
 def _maintain_active_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> SlotProgress:
-    """Promote the task, or rerun it on another node. If its node is reachable, the task is stopped before the rerun."""
+    """Let an active job task start if it is waiting in READY, or rerun it on another node if it must leave its node.
+
+    If the task's node is reachable, the task is stopped before it is rerun.
+    """
     if _may_finish_during_drain(ctx, task):
         node = ctx.get_node_name(task.node_id)
         repair.mark_waiting(task, f"node {node} is being drained; job {ctx.spec.name} runs to completion first")

@@ -46,7 +46,8 @@ class PlanKey:
 def get_slot_id(task: Task) -> SlotId:
     """Return the ID of the task's slot.
 
-    For slot number 0 the ID names the task's node, because only the service's mode shows whether 0 is a real slot.
+    If the task's slot number is 0, the ID is based on the task's node. The task alone does not show whether 0 is a real
+    slot number; only the service's mode does.
     """
     return str(task.slot) if task.slot else f"{NODE_KEY_PREFIX}{task.node_id}"
 

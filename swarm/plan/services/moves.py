@@ -34,10 +34,10 @@ def replace_moving_tasks(
 ) -> None:
     """Start replacements for tasks that must move, and stop each old task once its replacement is running.
 
-    If the node recovers before that, it keeps its task. A running task with an older spec cannot replace one with the
-    current spec: an update tries each slot only once, so dropping its task here would leave the slot permanently
-    outdated. If a replacement terminated and may not be restarted, no further one is created, because the restart
-    policy also applies to moved tasks.
+    If the node recovers before that, it keeps its task. A running task with an older spec cannot replace a task with
+    the current spec: an update tries each slot only once, so dropping the update's task here would leave the slot
+    permanently outdated. If a replacement terminated and may not be restarted, no further replacement is created,
+    because the restart policy also applies to moved tasks.
     """
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     final = find_abandoned_task(ctx, slot, repair.given_up)
@@ -97,7 +97,9 @@ def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *
 
 
 def _must_wait_for_volume_move(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if a running task must stay until the `moves` planner stops it, because only its node has its data."""
+    """Return True if a running task must stay on its node because its volume's data exists only there. The `moves`
+    planner stops the task as part of moving the volume.
+    """
     is_drained = ctx.get_task_node_condition(task) is NodeCondition.DRAINED and not ctx.is_force_drained(task.node_id)
     return is_drained and task.status.state is TaskState.RUNNING and is_on_sole_primary(ctx.view, task)
 
@@ -110,8 +112,8 @@ def is_move_forbidden(ctx: ServiceContext, task: Task) -> bool:
 def handle_unmovable_task(ctx: ServiceContext, task: Task, action: str, repair: SlotRepair) -> None:
     """Handle a task that must leave its node but may not be restarted.
 
-    `action` completes the reason text, as in "not replaced". On a drained node the task is stopped. On a lost node it
-    is kept, because it may return with the node.
+    On a drained node the task is stopped. On a lost node it is kept, because it may return with the node. `action` is
+    the verb phrase that follows "not" in the reason text, such as "replaced".
     """
     code, where = _get_move_reason(ctx, task)
     text = f"{where}; not {action}: its restart condition is none"

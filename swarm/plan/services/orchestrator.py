@@ -54,7 +54,7 @@ SLOTS_PER_PLAN_MAX = 500
 """
 
 DirtySlotsByService: TypeAlias = "dict[ServiceId, dict[SlotId, None]]"
-"""The services to plan as a whole, each with the slots or pseudo-slots that triggered it."""
+"""A mapping from each service that must be planned as a whole to the slots or pseudo-slots whose changes require it."""
 
 
 @frozen
@@ -62,11 +62,11 @@ class OrchestratorMemory:
     """The state that an orchestrator keeps between calls. A new leader can rebuild all of it."""
 
     works: dict[ServiceId, tuple[ServiceWork, int]] = field(factory=dict)
-    """The work in progress for each service, with the number of turns that the work had run when it was saved."""
+    """The work in progress for each service, paired with the value of its `turns` counter at the time it was saved."""
     unwell: frozenset[NodeId] = frozenset()
-    """The nodes that are unreachable, paused or drained, so that a task assigned to one may have to move."""
+    """The nodes that are unreachable, paused or drained. A task that is assigned to such a node may have to move."""
     aside: frozenset[str] = frozenset()
-    """The IDs of quarantined services, which this planner has crashed on."""
+    """The IDs of the services that are quarantined because they caused this planner to crash."""
 
 
 class Orchestrator(ABC):
@@ -74,8 +74,8 @@ class Orchestrator(ABC):
 
     name: str
     slice_keys: int = 128
-    """The maximum number of keys per planner call. Repairing a slot takes 40 microseconds during an update, three times
-    as long as usual.
+    """The maximum number of keys per planner call. Repairing a slot takes 40 microseconds during an update, which is
+    three times as long as outside an update.
     """
     watched_from: ClassVar[TaskState] = TaskState.RUNNING
     """The earliest task state that the planner reacts to."""
@@ -91,8 +91,10 @@ class Orchestrator(ABC):
 
     @abstractmethod
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
-        """Plan one slot on its own. Return what must still be planned with the whole service: the slot's ID,
-        `FULL_RESCAN_SLOT`, or None.
+        """Plan one slot independently of the service's other slots.
+
+        Return None if nothing more is needed. Return the slot's ID if the slot must be planned together with the whole
+        service, or `FULL_RESCAN_SLOT` if the whole service must be rescanned.
         """
 
     @abstractmethod
@@ -115,7 +117,9 @@ class Orchestrator(ABC):
 
     # --- the Planner interface ---------------------------------------------------------------------------------------
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[OrchestratorMemory, Iterable[str]]:
-        """Return the initial memory and keys: every service of this planner, including removed ones that still have tasks."""
+        """Return the initial memory and the keys of all services that this planner handles, including removed services
+        that still have tasks.
+        """
         keys = {service.id: None for service in view.services() if self.owns(service)}
         for id in view.list_services_with_tasks():
             if view.service(id) is None and any(map(self.owns_task, view.tasks_of_service(id))):
@@ -302,7 +306,7 @@ class Orchestrator(ABC):
 
 
 def is_node_unavailable(node: Node) -> bool:
-    """Return True if a task assigned to this node now might have to leave it."""
+    """Return True if the node is unreachable, paused or drained, so that a task newly assigned to it might have to move."""
     return node.status.state.is_unreachable or node.spec.availability is not Availability.ACTIVE
 
 

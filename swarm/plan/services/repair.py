@@ -39,7 +39,9 @@ from swarm.plan.services.successor import (
 )
 
 FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-"""The terminal states that count as failures during an update. Tasks that terminated along with their node do not count."""
+"""The terminal task states that count as failures during an update. A task that terminated because its node left or was
+lost does not count.
+"""
 
 
 def find_steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
@@ -61,7 +63,9 @@ def find_steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
 
 
 def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
-    """Return the changes that the slot needs now. A global service's task is never replaced because of its node."""
+    """Return the changes that the slot needs now. A global service's task is never moved to another node, even if its
+    node is drained or lost.
+    """
     work = SlotRepair()
     terminated = [task for task in slot.live if task.status.state.is_terminal]
     active = [task for task in slot.live if not task.status.state.is_terminal]
@@ -97,7 +101,9 @@ def is_slot_settled(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
 def replace_terminated_tasks(
     ctx: ServiceContext, slot: Slot, terminated_tasks: list[Task], usable_tasks: list[Task], repair: SlotRepair
 ) -> bool:
-    """Restart or shut down the slot's terminated tasks. Return True if the slot has a replacement or will get one."""
+    """Restart or shut down the slot's terminated tasks. Return True if the slot already has a replacement task or will
+    get a replacement later.
+    """
     fresh = any(ctx.is_clean(task) for task in usable_tasks)
     replaced = False
     for task in reversed(terminated_tasks):
@@ -115,7 +121,10 @@ def replace_terminated_tasks(
 
 
 def defer_until_delay_expires(ctx: ServiceContext, slot: Slot, ended_task: Task) -> bool:
-    """Return True if the task failed during its restart delay, and schedule a wakeup to replace it when the delay expires."""
+    """Postpone replacing a task that failed before its restart delay expired.
+
+    Return True if the replacement was postponed. In that case a wakeup is scheduled for the end of the delay.
+    """
     if ended_task.desired is not TaskState.READY or ctx.get_start_time(ended_task) <= ctx.now:
         return False
     ctx.draft.wake_at(slot.key, ended_task.start_after)
@@ -156,10 +165,13 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------
 def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: SlotRepair) -> list[Task]:
-    """Keep one task with the current spec, and one with an older spec until the new one is running. Return the kept tasks.
+    """Stop the slot's surplus tasks, and return the tasks that are kept.
 
-    If a start-first update step cannot be scheduled alongside the old task, it proceeds once the order is changed to
-    stop-first.
+    One task with the current spec is kept. One task with an older spec is also kept, until the up-to-date task is
+    running.
+
+    If the new task of a start-first update cannot be scheduled alongside the old task, changing the update order to
+    stop-first lets the update proceed.
     """
     if len(usable_tasks) < 2:
         return usable_tasks
@@ -188,10 +200,11 @@ def stop_other_tasks(kept_task: Task, tasks: Iterable[Task], repair: SlotRepair)
 def _drop_needless_replacements(
     ctx: ServiceContext, slot: Slot, usable_tasks: list[Task], repair: SlotRepair
 ) -> list[Task]:
-    """Stop unassigned replacements if the slot still has an outdated task on a usable node. Return the remaining tasks.
+    """Stop unassigned replacement tasks if the slot still has an outdated task on a usable node. Return the remaining
+    tasks.
 
-    Such a replacement may need the outdated task's port or volume, and would wait forever. The rolling update replaces
-    the task when it reaches the slot, unless it has already tried that slot.
+    Such a replacement may need the outdated task's port or volume, and would then wait forever. The rolling update
+    replaces the outdated task when it reaches the slot, unless it has already tried that slot.
     """
     old = (
         select_task_to_keep([task for task in usable_tasks if task.is_on_node and not ctx.is_clean(task)])
@@ -212,7 +225,8 @@ def _drop_needless_replacements(
 def is_update_attempted(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
     """Return True if an update to the current revision has already replaced the slot's task.
 
-    A restart under the current revision also proves this, and stays in the history longer than the update's own task.
+    The evidence is either the task that the update created, or a task that was restarted under the current revision.
+    The restarted task stays in the task history for longer.
     """
     return any(
         task.origin in (TaskOrigin.UPDATE, TaskOrigin.RESTART)
@@ -233,7 +247,9 @@ def _is_stop_first_step(ctx: ServiceContext, step: Task) -> bool:
 
 
 def select_task_to_keep(tasks: list[Task]) -> Task | None:
-    """Return the task to keep among equivalent ones: the newest running task, or else the one closest to running."""
+    """Choose which of several equivalent tasks to keep. Return the newest running task or, if no task is running, the
+    task that is closest to running.
+    """
     if not tasks:
         return None
     runs = [task.status.state is TaskState.RUNNING for task in tasks]

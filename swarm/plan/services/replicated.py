@@ -53,7 +53,7 @@ class ReplicatedPlanner(Orchestrator):
         return task.slot >= 1 and task.job_iteration is None
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
-        """Plan one slot. During an update, it is planned together with the others."""
+        """Plan one slot. During an update, the slot is instead planned together with the service's other slots."""
         if ctx.is_updating:
             return slot_id
         if is_slot_settled(ctx, list_slot_tasks(ctx.view, ctx.service.id, slot_id)):
@@ -62,7 +62,7 @@ class ReplicatedPlanner(Orchestrator):
         return None if not slot.tasks or repair_single_slot(ctx, slot) else FULL_RESCAN_SLOT
 
     def work(self, work: ServiceWork) -> Slices[None]:
-        """Repair and update the slots that remain, then scale the service up or down."""
+        """Repair and update the slots that the service keeps, then scale the service up or down."""
         while True:
             found = yield from scan_slots(work, _get_desired_replicas(work.ctx))
             surplus = found.serving_count - _get_desired_replicas(work.ctx)
@@ -135,11 +135,15 @@ class SlotScan:
     is_shrinking: bool
     """Whether slots may have to be removed."""
     needs: dict[SlotNeed, dict[SlotId, None]] = field(factory=lambda: {need: {} for need in SlotNeed})
-    """The slots that have each need, in scan order."""
+    """The slot IDs grouped by the action that the slot needs (`SlotNeed`), in scan order."""
     extra: dict[SlotId, int] = field(factory=dict)
-    """The number of tasks minus one, for each slot that has not had exactly one task throughout the scan."""
+    """The number of tasks beyond the expected single task, by slot (-1 for an empty slot). Slots that have had exactly
+    one task throughout the scan are omitted.
+    """
     candidates: dict[SlotId, RemovalCandidate] = field(factory=dict)
-    """The serving slots as candidates for removal, collected only if the service may be scaling down."""
+    """The candidates for removal, one for each slot that counts as a replica. Collected only if the service may be
+    scaling down.
+    """
     ran_at_max: Instant = NEVER
 
     @property
@@ -169,7 +173,7 @@ class SlotScan:
         return slot_id
 
     def iter_slots_needing(self, need: SlotNeed, excluded: Collection[SlotId] = ()) -> Iterator[SlotId]:
-        """Return an iterator over the slots that have this need, except those in `excluded`."""
+        """Return an iterator over the IDs of the slots classified as `need`, except those in `excluded`."""
         return (slot_id for slot_id in self.needs[need] if slot_id not in excluded)
 
 

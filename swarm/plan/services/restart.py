@@ -28,18 +28,22 @@ RESTART_BACKOFF_MAX_S = 300.0
 failed dependency has recovered.
 """
 RESTARTS_BEFORE_BACKOFF = 4
-"""The number of restarts of a slot before the delay starts to grow. This gives a dependency, such as a database, 20 s
-to start.
+"""The number of restarts of a slot before the restart delay starts to grow. These first restarts give a dependency,
+such as a database, 20 s to start.
 """
 STABLE_UPTIME_S = 30.0
 """Seconds of uptime after which a task is considered stable, which resets the restart backoff."""
 NODE_LOSS_STATES = (TaskState.SHUTDOWN, TaskState.ORPHANED)
-"""The terminal states that a live task reaches because of its node: the node left the cluster and stopped it, or was lost."""
+"""The terminal states that a task reaches because of its node rather than its own failure. The node either left the
+cluster and stopped the task (SHUTDOWN), or was lost (ORPHANED).
+"""
 
 
 @frozen
 class RestartDecision:
-    """The decision whether to replace a terminated task. `text` gives the reason for not doing so, or the attempt number."""
+    """The decision whether to restart a terminated task. `text` gives the attempt number if the task is restarted, and
+    otherwise the reason why it is not.
+    """
 
     restart: bool
     text: str = ""
@@ -89,15 +93,17 @@ def _count_recent_restarts(ended_task: Task, window_s: float, history: Iterable[
 
 
 def get_end_time(task: Task) -> Instant:
-    """Return when the task's last status was committed, by the leader's clock, or else when the node reported it."""
+    """Return the time at which the task's last status was committed, by the leader's clock. If that is unknown, return
+    the time at which the node reported the status.
+    """
     return task.status.applied_at or task.status.at
 
 
 def compute_restart_delay_s(ended_task: Task, policy: RestartPolicy) -> float:
-    """Return the number of seconds before the replacement of a task that exited on its own may start.
+    """Return the number of seconds to wait before starting the replacement of a task that exited on its own.
 
     The first few restarts use the configured delay. After that, the delay doubles with each failure until a task stays
-    up. The previous delay is derived from the task that waited for it, so no other state is needed.
+    up. The previous delay is derived from the record of `ended_task`, so no other state is needed.
     """
     is_growing = policy.has_backoff and ended_task.status.state is not TaskState.COMPLETE
     if not is_growing or ended_task.restarts < RESTARTS_BEFORE_BACKOFF or has_stayed_up(ended_task):

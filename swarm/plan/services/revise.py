@@ -116,8 +116,10 @@ def build_next_revision(
 
 
 def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> ServiceSpec:
-    """Return the spec of the revision `target`, with the current replica count if the service was scaled after the next
-    update.
+    """Return the spec to use when rolling back to the revision `target`.
+
+    This is the spec of `target`. However, if the service has been scaled since the revision that followed `target`, the
+    current replica count is kept.
     """
     begun = view.revision(service.id, RevisionNumber(target.number + 1))
     scaled = begun is not None and begun.spec.mode != service.spec.mode

@@ -44,7 +44,7 @@ def repair_single_slot(ctx: ServiceContext, slot: Slot) -> bool:
 
 
 def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *, is_full_scan: bool) -> bool:
-    """Repair these slots, then advance the update. Return True if no further work is known.
+    """Repair these slots, then advance the rolling update. Return True if no known work remains.
 
     `is_full_scan` means that every slot of the service has been examined.
     """
@@ -113,7 +113,7 @@ def follow_rollout(work: ServiceWork, rollout: Rollout) -> Slices[None]:
 
 
 def _start_update_steps(ctx: ServiceContext, rollout: Rollout, step: UpdateStep, changes: list[Change]) -> list[SlotId]:
-    """Replace the tasks of the slots that the update starts on now. Return the IDs of the slots that were handled."""
+    """Replace the tasks of the slots that are next in the rolling update. Return the IDs of the slots that were handled."""
     draft, more = ctx.draft, step.more
     draft.changes_left -= len(step.start)
     for slot in step.start:
@@ -137,8 +137,8 @@ def _start_update_steps(ctx: ServiceContext, rollout: Rollout, step: UpdateStep,
 
 
 def _replace_unscheduled_outdated(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
-    """Replace an outdated task that is still waiting for a node, so that it does not compete with update steps for
-    capacity.
+    """Replace an outdated task that is still waiting for a node, so that it does not compete for capacity with the
+    tasks that the update creates.
     """
     if ctx.is_halted or not is_unplaced_slot(slot.live) or not is_slot_dirty(ctx, slot):
         return None

@@ -75,10 +75,12 @@ def load_slot(ctx: ServiceContext, slot_id: SlotId) -> Slot:
 
 
 def find_finished_task(ctx: ServiceContext, slot: Slot) -> Task | None:
-    """Return the task that terminated permanently and still occupies its slot, or None if the slot is live or vacant.
+    """Return the slot's task if it has terminated permanently and still occupies the slot. Return None if the slot has
+    a live task or is vacant.
 
-    During a rollback, tasks from the failed update do not count and are replaced. Tasks that match the rollback's spec
-    do count; otherwise a short-lived program would be restarted for as long as the rollback lasts.
+    During a rollback, tasks from the failed update are ignored, so that they get replaced. Tasks that match the
+    rollback's spec are not ignored; otherwise a short-lived program would be restarted for as long as the rollback
+    lasts.
     """
     newest = slot.newest
     if newest is None or any(task.is_live for task in slot.tasks) or (ctx.rolling_back and not ctx.is_clean(newest)):
@@ -110,7 +112,8 @@ def is_still_stopping(ctx: ServiceContext, task: Task) -> bool:
 
 
 def must_wait_for_stop(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if stopping this task now requires waiting for it: it has not terminated and its node is not lost.
+    """Return True if a replacement would have to wait for this task to stop. That is the case if the task has not
+    terminated and its node is not lost.
 
     This includes an unassigned task, because the scheduler may be assigning it concurrently.
     """
@@ -123,13 +126,18 @@ def make_stop_change(task: Task, reason: TaskReason, desired: TaskState = TaskSt
 
 
 class OriginalDataClaim(IntEnum):
-    """The strength of the evidence that a slot holds its service's original data, from weakest to strongest."""
+    """The strength of the evidence that a slot holds its service's original data, from weakest to strongest.
+
+    The original data is the volume data that existed before the service was scaled up.
+    """
 
     NONE = 0
     HAS_STATE = 1
-    """The slot has written node-local state. Among such slots, the lowest number is the oldest."""
+    """The slot's tasks have written node-local state. Among such slots, the slot with the lowest number is the oldest."""
     AWAITS_ORIGINAL = 2
-    """The slot's task is unassigned, and is not known to have run on a node other than the one with the original data."""
+    """The slot's task is unassigned, and may be waiting for the node with the original data. The slot is not known to
+    have run on any other node.
+    """
     RETURNS_TO_ORIGINAL = 3
     """The slot's task is unassigned, and its predecessor ran on the node with the original data."""
     ON_ORIGINAL = 4
@@ -148,7 +156,9 @@ class RemovalCandidate:
 
 
 def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterable[Task]) -> RemovalCandidate:
-    """Summarize a slot for scale-down ranking, based on its live tasks or else on its last task."""
+    """Summarize a slot for ranking during a scale-down. The summary is based on the slot's live tasks, or on its last
+    task if it has no live task.
+    """
     tasks = tuple(tasks)
     standing = [task for task in tasks if task.is_live] or tasks[-1:]
     node = standing[0].node_id
@@ -158,7 +168,9 @@ def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterab
 
 
 def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_tasks: Sequence[Task]) -> OriginalDataClaim:
-    """Return a slot's claim to the service's original data. `tasks` is the slot's history, oldest first."""
+    """Return how strong the evidence is that a slot holds the service's original data. `tasks` is the slot's task
+    history, oldest first.
+    """
     stateful = [task for task in tasks if list_local_state(ctx.spec_of(task), task)]
     if not stateful:
         return OriginalDataClaim.NONE
@@ -175,10 +187,10 @@ def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_task
 
 
 def _find_original_data_nodes(ctx: ServiceContext, task: Task) -> set[NodeId]:
-    """Return the nodes that hold the service's original data.
+    """Return the nodes that hold the data that the service had before it was scaled up.
 
-    These are the first primary node of each volume that all slots mount. A volume's later primary directories started
-    empty when the service scaled up.
+    For each volume that all slots mount, this is the volume's first primary node. Its other primary directories were
+    created empty when the service scaled up.
     """
     found: set[NodeId] = set()
     for volume in list_slot_volumes(ctx.spec, task.service_id, task.slot):

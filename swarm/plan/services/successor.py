@@ -36,7 +36,7 @@ class SlotRepair:
         self.changes.append(make_stop_change(task, make_task_reason(code, text)))
 
     def mark_waiting(self, task: Task, text: str) -> None:
-        """Record on a task why it is still running on a node that it should leave."""
+        """Set the task's reason to `text`, which explains why the task is still running on a node that it should leave."""
         reason = make_task_reason(ReasonCode.WAITING, text)
         if task.reason != reason:
             self.changes.append(Advance(task.id, reason=reason))
@@ -55,8 +55,8 @@ def make_task_creation_change(
     """Return the change that creates a task of the current revision.
 
     The task's desired state is READY while it must wait for a delay or for other tasks to stop. `stopping` lists the
-    tasks that the same plan stops. Committing a new task marks no key dirty, so this also schedules the wakeup at which
-    the slot is reexamined.
+    tasks that the same plan stops. Committing a new task does not by itself trigger replanning, so this function also
+    schedules the wakeup at which the slot is reexamined.
     """
     service, now = ctx.service, ctx.now
     held = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]

@@ -45,14 +45,19 @@ from swarm.plan.services.volume_failover import describe_failover_conflict, find
 
 @define(eq=False)
 class Rollout:
-    """The slots involved in an update, tracked so that each step examines only a few. Valid for one version of the service."""
+    """The slots involved in a rolling update, tracked so that each step of the update has to examine only a few slots.
+
+    An instance is valid for only one store version of the service.
+    """
 
     slot_at: Callable[[ServiceContext, SlotId], Slot | None]
     """A function that loads a slot, or returns None if the slot needs neither a repair nor an update."""
     waiting: deque[SlotId] = field(factory=deque)
-    """The queue of slots that needed only an update when the whole service was scanned."""
+    """The queue of slots that needed an update but no repair when the whole service was last scanned."""
     ran_at_max: Instant = NEVER
-    """The time at which the update's newest task started running. The full monitoring period is counted from then."""
+    """The time at which the update's newest task started running. The update's monitoring period is measured from this
+    time.
+    """
     open: set[SlotId] = field(factory=set)
     """Slots that are being replaced, delayed or repaired."""
     later: set[SlotId] = field(factory=set)
@@ -69,7 +74,7 @@ class UpdateStep:
     later: list[Slot] = field(factory=list)
     """The slots that must wait for a later step."""
     more: int = 0
-    """The number of queued slots to replace after those in `start`."""
+    """The number of additional slots to take from the rollout's queue and replace, after the slots in `start`."""
     is_done: bool = False
     """Whether no known work remains. The caller must then scan the whole service and call again with `complete`."""
     changes: Transaction = ()
@@ -81,8 +86,9 @@ def is_step_starting(task: Task) -> bool:
 
 
 def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if the task is an update step that counts toward the parallelism limit: it is starting or within its
-    delay.
+    """Return True if the task counts toward the update's parallelism limit.
+
+    A task counts if the update created it, and it is still starting or the update delay has not passed yet.
     """
     if task.origin is not TaskOrigin.UPDATE:
         return False
@@ -93,13 +99,17 @@ def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
 
 
 def get_latest_step_start(ctx: ServiceContext, tasks: Iterable[Task]) -> Instant:
-    """Return when the newest update step among these tasks started running, or `NEVER` if none is running."""
+    """Return the latest start time among the running tasks in `tasks` that were created by an update, or `NEVER` if
+    there is no such task.
+    """
     steps = (task for task in tasks if task.origin is TaskOrigin.UPDATE and task.status.state is TaskState.RUNNING)
     return max((ctx.correct_for_skew(get_end_time(task), ctx.update_config.monitor_s) for task in steps), default=NEVER)
 
 
 def is_slot_dirty(ctx: ServiceContext, slot: Slot) -> bool:
-    """Return True if the slot is serving but none of its current tasks matches the spec."""
+    """Return True if the slot needs an update: it counts as a replica, but none of its current tasks matches the
+    service's spec.
+    """
     standing = [task for task in slot.tasks if task.is_live]
     if standing:
         return not any(ctx.is_clean(task) for task in standing)
@@ -110,8 +120,8 @@ def is_slot_dirty(ctx: ServiceContext, slot: Slot) -> bool:
 def is_unplaced_slot(live_tasks: Collection[Task]) -> bool:
     """Return True if a slot's only live task is waiting for a node that may never appear, as when replicas exceed capacity.
 
-    Replacing such a task interrupts nothing, so it does not have to wait its turn in the update. An update step that
-    cannot be scheduled, however, does hold up the update.
+    Replacing such a task interrupts nothing, so it does not have to wait its turn in the update. However, an
+    unschedulable task that the update itself created does hold up the update.
     """
     if len(live_tasks) != 1:
         return False
@@ -129,11 +139,12 @@ def plan_update(
     *,
     is_full_scan: bool,
 ) -> UpdateStep:
-    """Compute the update's next step from the slots that may need attention and from what `rollout` knows about the others.
+    """Compute the next step of a rolling update.
 
-    `ended_tasks` lists the tasks whose termination this plan handles, and `changed_slot_keys` holds the keys of the
-    slots it already changes. The update is declared complete only if `is_full_scan` is true, because otherwise `slots` may
-    not cover the whole service.
+    `slots` holds the slots that may need attention, and `rollout` tracks all other slots. `ended_tasks` lists the tasks
+    whose termination this plan handles, and `changed_slot_keys` holds the keys of the slots that this plan already
+    changes. The update is declared complete only if `is_full_scan` is true, because otherwise `slots` may not cover the
+    whole service.
     """
     status = ctx.service.update_status or UpdateStatus()
     if status.state in PAUSED_UPDATE_STATES:
@@ -184,9 +195,9 @@ def plan_update(
 
 
 def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
-    """Return the changes that replace a dirty slot's task, in the update order that the spec sets.
+    """Return the changes that replace an outdated slot's task, using the spec's update order (start-first or stop-first).
 
-    The new task counts as an update step unless the old one was never assigned to a node.
+    The new task counts as a step of the update, unless the old task was never assigned to a node.
     """
     running = [task for task in slot.live if task.status.state is TaskState.RUNNING]
     # An at-most-one task must never overlap with its replacement, so it is always updated stop-first.
@@ -220,8 +231,9 @@ def _find_step_task(ctx: ServiceContext, slot: Slot) -> Task | None:
 
 
 def _find_failed_steps(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
-    """Return the update steps that terminated within `monitor_s` of starting. Each termination is handled, and so
-    counted, once.
+    """Return the tasks in `ended_tasks` that were created by the update and terminated within `monitor_s` of starting.
+
+    Each termination is handled only once, so no failure is counted twice.
     """
     if config.failure_action is FailureAction.CONTINUE:
         return []
@@ -294,7 +306,7 @@ def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Tran
 
 
 class SlotNeed(Enum):
-    """The attention that a slot needs, as far as a cheap check can tell."""
+    """The kind of action that a slot needs, as determined by the quick check in `classify_slot`."""
 
     NOTHING = "nothing"
     UPDATE_LATER = "update later"
@@ -305,8 +317,10 @@ class SlotNeed(Enum):
 
 
 def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
-    """Classify a slot with a cheap check. Most slots need nothing or are just waiting for the update; the rest must be
-    examined.
+    """Quickly classify a slot by the action that it needs.
+
+    Most slots need no action or are only waiting for the update to reach them. The remaining slots must be examined in
+    full.
     """
     task = find_steady_task(ctx, tasks)
     if task is None:

@@ -1,12 +1,12 @@
-"""Finds volumes whose automatic failover (`--on-loss copy`) a service spec would make unsafe. Pure.
+"""Finds volumes whose automatic failover (`--on-loss copy`) would become unsafe under a given service spec. Pure.
 
-Starting from a replica without an operator is only safe if the task on the unreachable node has certainly stopped, and
-only the leases of `--at-most-one` ensure that. Every service that mounts such a volume therefore needs the flag.
-Setting the rule on a volume checks its services; this module is the check for the other direction, when a service
-changes.
+Failing over to a replica without an operator is safe only if the task on the unreachable node has certainly stopped,
+and only the leases of `--at-most-one` ensure that. Every service that mounts such a volume therefore needs the flag. A
+volume's services are checked when `--on-loss copy` is set on the volume. This module performs the same check when a
+service changes.
 
-Jobs cannot have the flag, and external mounts do not need it. A failover waits while such a task is unfinished on the
-lost node.
+Jobs cannot have the flag, and external mounts do not need it. A failover waits as long as such a task is unfinished on
+the lost node.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ def find_unprotected_volumes(view: StoreView, service_id: ServiceId, spec: Servi
 
 
 def find_newly_unprotected_volume(view: StoreView, service_id: ServiceId, spec: ServiceSpec) -> str | None:
-    """Return a volume that would become unprotected if the service got this spec, or None.
+    """Return a volume with `--on-loss copy` that this spec would newly mount without `--at-most-one`, or None.
 
-    A volume that the service's stored spec already leaves unprotected does not count. Earlier versions allowed that state,
-    and it must not block unrelated updates.
+    A volume that the service's stored spec already mounts that way is ignored. Earlier versions allowed that state, and
+    it must not block unrelated updates.
     """
     names = find_unprotected_volumes(view, service_id, spec)
     service = view.service(service_id)
@@ -45,7 +45,9 @@ def find_newly_unprotected_volume(view: StoreView, service_id: ServiceId, spec: 
 
 
 def describe_failover_conflict(spec: ServiceSpec, volume: str) -> str:
-    """Return the message that errors, warnings and update statuses use for an unprotected volume."""
+    """Return the message about a service that mounts a volume with `--on-loss copy` but lacks `--at-most-one`. It is
+    used in errors, warnings and update statuses.
+    """
     return f"volume {volume} has --on-loss copy, which requires --at-most-one on service {spec.name}"
 
 

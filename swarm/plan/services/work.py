@@ -28,8 +28,8 @@ class ServiceWork:
     ctx: ServiceContext = field(init=False)
     """The service's context in the current planner call. Not set if the service was removed."""
     changed: dict[SlotId, None] = field(factory=dict)
-    """An ordered set of the changed slots that have not been handled yet, plus `SERVICE_ITSELF_SLOT` if the service's own
-    key was dirty.
+    """An ordered set of the changed slots that have not been handled yet. It also contains `SERVICE_ITSELF_SLOT` if the
+    service itself was marked for replanning.
     """
     is_examining: bool = False
     """Whether a full scan is in progress. Every changed slot is then recorded, because the scan may already have passed it.
@@ -37,8 +37,9 @@ class ServiceWork:
     is_resting: bool = False
     """Whether the work is idle, waiting for slots to change."""
     turns: int = 0
-    """The number of turns so far. Planner memory from before the last turn is unusable, because a generator cannot be
-    rewound.
+    """The number of times that this work has been run or resumed.
+
+    A generator cannot be rewound, so planner memory that was saved at an earlier count can no longer be used.
     """
     slices: Slices[None] = field(init=False)
 

@@ -1,4 +1,4 @@
-"""Caches which jobs have completed with all their own dependencies still met.
+"""Caches which jobs have completed and still have all of their own dependencies met.
 
 A dependency on a completed job includes that job's dependencies, recursively. Without a cache, each link in a chain of
 jobs would check all the links before it.
@@ -20,14 +20,19 @@ class CompletedJobs:
     """A cache of the results of `DependencyChecker` that persists across planner calls."""
 
     satisfied: set[str] = field(factory=set)
-    """Invariant: every dependency of a job in this set has an edge to it in `dependents`."""
+    """The names of the jobs that have completed and whose own dependencies are still met.
+
+    Invariant: for every job in this set, `dependents` lists the job under each of its dependencies.
+    """
     dependents: dict[str, set[str]] = field(factory=dict)
     """For each service, the completed jobs that depend on it. The service need not exist."""
     names: dict[ServiceId, str] = field(factory=dict)
     """The names of the services that were checked, by ID. A task's event carries only the ID of its service."""
 
     def invalidate(self, name: str) -> set[str]:
-        """Evict all results that depend on this service. Return its name and the names of the jobs that were reached."""
+        """Evict all cached results that depend on the named service. Return the service's name and the names of the
+        jobs that depend on it, directly or indirectly.
+        """
         reached, pending = {name}, [name]
         while pending:
             current = pending.pop()

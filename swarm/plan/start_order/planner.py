@@ -1,4 +1,5 @@
-"""Starts tasks once their dependencies are met, and restarts services that follow another service's updates.
+"""Starts tasks once their dependencies are met, and restarts services that are configured to restart when a dependency
+is updated.
 
 Every task of a service with `after` is created with `waits_for` set, which holds it in READY on its node. This planner
 checks the dependencies when the task is READY, so they apply at the time of each start, and then clears the field for
@@ -30,7 +31,7 @@ _FINISHED_UPDATE_STATES = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED
 
 @define
 class _DependencySubscriptions:
-    """A many-to-many index between services and the lowercase names that they watch."""
+    """A many-to-many index between services and the lowercase names of the services that they depend on."""
 
     names: dict[ServiceId, frozenset[str]] = field(factory=dict)
     _subscribers: dict[str, set[ServiceId]] = field(factory=dict)
@@ -60,11 +61,13 @@ class StartOrderMemory:
     waiting: _DependencySubscriptions = field(factory=_DependencySubscriptions)
     """The direct dependencies of each service's waiting tasks, which may belong to earlier revisions."""
     jobs: CompletedJobs = field(factory=CompletedJobs)
-    """The links from a service to the services that wait for it through completed jobs. Empty while no task is waiting."""
+    """The cache of completed jobs, used to find the services that depend on a service indirectly, through a completed
+    job. Empty while no task is waiting.
+    """
     aside: frozenset[str] = frozenset()
-    """The IDs of the quarantined services, which the planner has crashed on."""
+    """The IDs of the services that are quarantined because they caused the planner to crash."""
     led_since: Instant | None = None
-    """The time of this leader's first plan."""
+    """The time at which `plan` was first called under the current leader."""
 
 
 class StartOrderPlanner:
@@ -72,16 +75,21 @@ class StartOrderPlanner:
 
     name = "order"
     slice_keys = 20
-    """The maximum number of services per call. With 100 tasks each, this takes about 5 ms."""
+    """The maximum number of services processed per `plan` call. With 100 tasks per service, this takes about 5 ms."""
 
     def __init__(self, *, is_new_leader: bool = True) -> None:
-        """Create the planner. A dry run that keeps the current leader passes `is_new_leader=False`, so it does not wait
-        for node reports.
+        """Create the planner.
+
+        A new leader waits for nodes to report their tasks. A dry run that keeps the current leader passes
+        `is_new_leader=False` to skip that wait.
         """
         self._is_new_leader = is_new_leader
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[StartOrderMemory, Iterable[str]]:
-        """Start with every service that has dependencies, plus a dummy key that makes `plan` record when leadership began."""
+        """Return the initial memory and the IDs of all services that have dependencies.
+
+        A dummy key is added so that `plan` runs and records when leadership began.
+        """
 
         def may_wait(service: Service) -> bool:
             # A waiting task keeps the dependencies of its own revision, which the service may have dropped since.
@@ -93,7 +101,9 @@ class StartOrderPlanner:
         ]
 
     def dirty(self, event: Event, memory: StartOrderMemory) -> Iterable[str]:
-        """Return the services whose tasks became ready to start, and those that are waiting for the changed object."""
+        """Return the IDs of the services to replan after this event: services with a task that became ready to start,
+        and services that are waiting for the changed object.
+        """
         after = event.after
         match event.object:
             case Task() as task:
@@ -169,7 +179,10 @@ def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: D
 
 
 def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Advance | None:
-    """Return the change for a waiting task: release it, fail it along with its dependency, or update its wait reason."""
+    """Return the change for a task that is waiting for dependencies, or None if nothing changes.
+
+    The change lets the task start, fails it because a dependency has failed, or updates the reason why it is waiting.
+    """
     if blocker.waits_for and blocker.waits_for != task.waits_for and not blocker.failure:
         return Advance(task.id, waits_for=blocker.waits_for)
     # Release or fail a task only when it is about to start, so that the dependencies are checked at that time.
@@ -183,8 +196,10 @@ def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Ad
 
 
 def _follow_dependency_update(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
-    """Return the changes that force an update of a service if a dependency it follows was updated after the service
-    last changed.
+    """Return the changes that force an update of a service because one of its dependencies was updated.
+
+    This applies only to dependencies with `is_followed` set, and only if the dependency's update finished after the
+    service last changed.
     """
     spec, own = service.spec, view.revision(service.id, service.revision)
     if own is None or (service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES):

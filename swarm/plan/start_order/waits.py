@@ -24,8 +24,8 @@ from swarm.plan.services.revise import is_job
 from swarm.plan.start_order.completed_jobs import CompletedJobs
 
 NODE_REPORT_GRACE_S = 5.0
-"""Seconds that a returning node is given to report which of its tasks have exited. Its Docker Engine starts at the same
-time.
+"""Seconds that a reconnected node is given to report which of its tasks have exited. The node needs this time because
+its Docker Engine may be starting up too.
 """
 NEW_LEADER_GRACE_S = LEADER_DISCOVERY_PERIODS * DISCOVERY_PERIOD_MIN_S + NODE_REPORT_GRACE_S
 """Seconds that all nodes are given to report after a leader change. Nodes that do not reconnect in time are no longer
@@ -57,7 +57,9 @@ class DependencyChecker:
     led_since: Instant = NEVER
     """The time at which this manager became the leader."""
     again_at: Instant | None = None
-    """The earliest time at which a checked task will start to count as running, even if nothing else changes."""
+    """The earliest time at which one of the checked tasks will count as running just because time has passed. The
+    dependencies should be checked again then.
+    """
     jobs: CompletedJobs = field(factory=CompletedJobs)
     """The cache of completed jobs. A caller that reuses it across views must invalidate it when a service, task or node
     changes.
@@ -80,8 +82,9 @@ class DependencyChecker:
     def _find_unmet_dependencies(self, spec: ServiceSpec) -> dict[Dependency, StartBlocker]:
         """Return the direct and inherited dependencies that are not met, in depth-first order.
 
-        A migration that has completed says nothing about its database, which may have failed since. So the dependencies of
-        a completed job are inherited. If only these are unmet, the job itself maps to `NO_START_BLOCKER`.
+        A service inherits the dependencies of any completed job that it depends on. For example, a completed migration
+        job does not guarantee that its database is still running. If only inherited dependencies are unmet, the job
+        itself maps to `NO_START_BLOCKER`.
         """
         # Users control the depth of the graph, so the search uses an explicit stack. It visits a cycle only once.
         results: dict[Dependency, StartBlocker] = {}
@@ -113,7 +116,11 @@ class DependencyChecker:
         return {needed: result for needed, result in results.items() if needed in unmet}
 
     def _check_dependency(self, dependency: Dependency) -> StartBlocker | Service:
-        """Check one dependency. Return the job if it has completed and its own dependencies remain to be checked."""
+        """Check one dependency, and return its `StartBlocker`.
+
+        If the dependency is a completed job whose own dependencies still have to be checked, return the job's `Service`
+        instead.
+        """
         service = self.view.get_service_by_name(dependency.service)
         if service is None:
             return (
@@ -161,7 +168,9 @@ class DependencyChecker:
         return sum(task.is_live and not self._is_task_lost(task) for task in self.view.tasks_of_service(service.id))
 
     def _is_task_lost(self, task: Task) -> bool:
-        """Return True if the task's node is down. A global service's task is not replaced elsewhere."""
+        """Return True if the task's node is down. This matters for global services, whose tasks are not replaced on
+        other nodes.
+        """
         node = self.view.node(task.node_id) if task.node_id else None
         return node is not None and node.status.state is NodeState.DOWN
 

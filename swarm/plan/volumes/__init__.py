@@ -1,1 +1,3 @@
-"""Local volumes: where their data is, which tasks may use it, and how it is migrated, replicated and failed over."""
+"""Manages local volumes: tracks where their data is, decides which tasks may use it, and plans migration, replication
+and failover.
+"""

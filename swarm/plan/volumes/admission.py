@@ -1,6 +1,7 @@
-"""Decides whether a task may start on the directories that its node has just scanned. Pure.
+"""Decides whether a task may start, based on the volume directories that its node has just scanned. Pure.
 
-This is where "a task starts only on the newest data" is enforced. The scheduler's choice of a node is only a forecast.
+This module enforces the rule that a task starts only on the newest data. The scheduler only predicts which node has
+that data.
 """
 
 from __future__ import annotations
@@ -38,14 +39,17 @@ from swarm.plan.volumes.reconcile import create_unlisted_volume, reconcile_volum
 
 @frozen
 class VolumeAdmission:
-    """The result of a task's volume admission. The task may start once `changes` are committed, if there is no wait
-    reason and no pending promotion.
+    """The result of checking whether a task may start on its node's volume directories.
+
+    The task may start once `changes` are committed, provided that there is no wait reason and no pending promotion.
     """
 
     changes: Transaction = ()
     wait_reason: str = ""
     promotions: tuple[tuple[str, VolumePrimary], ...] = ()
-    """The promotions that the task's node must carry out first, as pairs of volume name and primary directory."""
+    """The directories that the task's node must promote to primary before the task starts, as pairs of volume name and
+    primary directory.
+    """
 
 
 def admit_task(
@@ -58,7 +62,10 @@ def admit_task(
     *,
     is_starting: bool,
 ) -> VolumeAdmission:
-    """Apply the node's scan, record volumes that are used for the first time, and decide whether the task may start."""
+    """Decide whether a task may start on its node's volumes.
+
+    The node's directory scan is applied first, and volumes that are used for the first time are recorded.
+    """
     spec = view.spec_of(task)
     if spec is None or not task.is_live or not task.is_on_node:
         return VolumeAdmission(wait_reason="the task is no longer meant to run")
@@ -139,8 +146,9 @@ def _check_promotion(view: StoreView, volume: Volume, primary: VolumePrimary) ->
 
 
 def is_promotion_due(view: StoreView, volume: Volume, primary: VolumePrimary) -> bool:
-    """Return whether the primary node should carry out its pending promotion now. A promotion that swaps the data waits
-    for earlier tasks to stop.
+    """Return whether the primary node should now carry out the pending promotion of a directory to primary.
+
+    A promotion that replaces the mounted data must wait until the earlier tasks on the node have stopped.
     """
     promotion = primary.promotion
     if promotion is None or check_restore_verification(view, volume) is not None:

@@ -24,7 +24,9 @@ def find_volume_group(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
 
 
 def find_colocated_names(view: StoreView, initial_names: Iterable[str]) -> set[str]:
-    """Return these volume names and, transitively, all others that a task mounts together with one of them."""
+    """Return the given volume names plus the names of all volumes colocated with them. Two volumes are colocated if a
+    task mounts both, and the relation is transitive.
+    """
     names = set(initial_names)
     new = sorted(names)
     # A service with n volumes is visited n times, so its mounts are cached and merged only once.
@@ -42,7 +44,7 @@ def find_colocated_names(view: StoreView, initial_names: Iterable[str]) -> set[s
 def _find_slots_mounting_volume(
     view: StoreView, name: str, cache: _SlotVolumeCache
 ) -> Iterator[tuple[Service, frozenset[str]]]:
-    """Yield the service and all volume names of each slot that mounts this volume."""
+    """For each slot that mounts this volume, yield the slot's service and the names of all volumes that the slot mounts."""
     for id, candidates in view.volumes.find_candidates(name).items():
         if (service := view.service(id)) is None:
             continue

@@ -1,4 +1,6 @@
-"""Finds the tasks that mount a volume, and counts how many service replicas may have separate data under its name. Pure."""
+"""Finds the tasks that mount a volume, and counts how many separate copies of the volume a service's replicas may
+create. Pure.
+"""
 
 from __future__ import annotations
 
@@ -58,8 +60,9 @@ def is_per_slot_source(source: str) -> bool:
 
 
 def count_desired_primaries(view: StoreView, name: str) -> int:
-    """Return the number of nodes on which services may create the volume. At least 1, because a service without tasks
-    keeps its data.
+    """Return the number of nodes on which services may create the volume.
+
+    The result is at least 1, because a service keeps its data even while it has no tasks.
     """
     counts = [1]
     for service in find_candidate_services(view, name):

@@ -1,4 +1,6 @@
-"""Looks up the reported directories of a volume, and relates each to the primary. Pure."""
+"""Looks up the directories that nodes have reported for a volume, and compares the data in each directory with the
+primary directory. Pure.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,9 @@ def do_managers_support_version(view: StoreView, version: int) -> bool:
 
 
 def writes_markers(node: Node | None) -> bool:
-    """Return whether the node marks its directories and asks for admission before it starts a task."""
+    """Return whether the node writes marker files in its volume directories, and asks the leader for permission before
+    it starts a task on them.
+    """
     if node is None:
         return False
     return node.volume_report is not VolumeReportState.NONE and node.description.version >= VOLUME_GENERATIONS_VERSION
@@ -53,10 +57,11 @@ def has_reported_directories(node: Node | None) -> bool:
 
 
 def find_data_node(view: StoreView, data: VolumePrimary | LostVolumeData) -> Node | None:
-    """Return the node that holds this data, or None if it has left the cluster.
+    """Return the node that holds this data, or None if that node has left the cluster.
 
-    A hostname proves nothing about a disk, so a host that has rejoined is recognized by its markers (`reconcile.py`).
-    Only nodes of an earlier release, which write no markers, are still matched by hostname.
+    A matching hostname does not prove that a host still has the same disk, so a host that has rejoined is recognized by
+    its marker files (see `reconcile.py`). Only nodes running an earlier release, which write no markers, are still
+    matched by hostname.
     """
     node = view.node(data.node_id)
     is_identified = bool(data.token if isinstance(data, LostVolumeData) else data.generation or data.is_given_up)
@@ -72,8 +77,9 @@ def find_directory(volume: Volume, node_id: NodeId, location: str = "") -> Volum
 
 
 def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> VolumeDirectory | None:
-    """Return the directory from which a node can fail over to this snapshot: the replica, or the leftover of an aborted
-    failover.
+    """Return the directory on a node that holds this snapshot and can be used for a failover, or None.
+
+    The directory is either the replica, or was left behind by an aborted failover.
     """
     roles = (DirectoryRole.REPLICA, DirectoryRole.INCOMING)
     on_node = (one for one in volume.directories if one.node_id == node_id and not one.set_aside_as)
@@ -81,8 +87,10 @@ def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> VolumeDirec
 
 
 def is_unmanaged(volume: Volume) -> bool:
-    """Return whether none of the volume's primary directories can hold a marker, as with a network share that a user
-    has created on each node. External mounts ignore such a volume's placement.
+    """Return True if a marker file cannot be written to any of the volume's primary directories.
+
+    An example is a network share that a user has created on each node. External mounts ignore such a volume's
+    placement.
     """
     mounted = [find_directory(volume, home.node_id) for home in volume.homes if home.generation is None]
     is_opaque = [one is not None and one.marker.role is DirectoryRole.OPAQUE for one in mounted]
@@ -97,25 +105,31 @@ def is_primary_of(directory: VolumeDirectory | None, generation: Generation | No
 
 
 def list_reported_generations(volume: Volume) -> list[Generation]:
-    """Return the distinct generations in the volume's markers. Each of them was the current generation at some time."""
+    """Return the distinct generations recorded in the marker files of the volume's directories. Each was the volume's
+    current generation at some time.
+    """
     return list({one.token: one.marker.generation for one in volume.directories if one.marker.generation}.values())
 
 
 def find_newest_generations(generations: Iterable[Generation]) -> list[Generation]:
-    """Return the generations that none of the others has replaced, highest number first."""
+    """Return the generations that are not superseded by any other generation in `generations`, highest number first."""
     known = list(generations)
     tips = [one for one in known if not any(other.descends_from(one) for other in known)]
     return sorted(tips, key=lambda one: (-one.number, one.token))
 
 
 def is_generation_superseded(volume: Volume, generation: Generation) -> bool:
-    """Return whether the store or any marker knows a descendant of this generation."""
+    """Return whether a descendant of this generation is recorded in the store or in any directory's marker file."""
     known = [*list_reported_generations(volume), *(home.generation for home in volume.homes if home.generation)]
     return any(other.descends_from(generation) for other in known)
 
 
 def find_conflicts(volume: Volume) -> list[VolumeDirectory]:
-    """Return the primaries of this volume that are neither a current generation nor an ancestor of one."""
+    """Return the directories that conflict with the volume's current data.
+
+    A directory conflicts if it is marked as a primary, but its generation is neither a current generation nor an
+    ancestor of a current generation.
+    """
     current = [home.generation for home in volume.homes if home.generation is not None]
     return [
         one
@@ -165,8 +179,10 @@ def format_directory_id(view: StoreView, directory: VolumeDirectory) -> str:
 
 
 def build_volume_transaction(stored: Volume | None, desired: Volume) -> Transaction:
-    """Return the transaction that turns `stored` into `desired`. An unlisted volume is stored only while a node reports
-    a marker for it.
+    """Return the transaction that changes the volume's record from `stored` to `desired`.
+
+    The record of a removed or unknown volume (`is_unlisted`) is kept only as long as some node reports a marker file
+    for it.
     """
     if desired.is_unlisted and not list_reported_generations(desired):
         return () if stored is None else (Delete(Kind.VOLUME, stored.id, stored.version),)

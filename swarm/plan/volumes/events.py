@@ -25,7 +25,7 @@ class VolumeAction(StrEnum):
 
     CONFLICT = "conflict"
     RESOLVE = "resolve"
-    """The conflict has ended."""
+    """A conflict between the volume's directories has been resolved."""
     FOLLOW = "follow"
     """Nodes reported newer data than the store knew of, and the store now points to that data."""
     FAILOVER = "failover"
@@ -76,8 +76,9 @@ def _find_aborted_move(view: StoreView, old_volume: Volume, new_volume: Volume) 
 def _find_primary_event(
     view: StoreView, old_volume: Volume, new_volume: Volume, primary: VolumePrimary, now: Instant
 ) -> VolumeEvent | None:
-    """Return the event that explains why `primary` has become a primary directory. Return None if it already was one,
-    or if the volume is being recorded for the first time.
+    """Return the event that explains why `primary` has become a primary directory.
+
+    Return None if the directory was already a primary, or if the volume is being recorded for the first time.
     """
     generation, move, recovery = primary.generation, old_volume.move, old_volume.copies.recovery
     earlier = [one.generation for one in old_volume.homes if one.generation is not None]

@@ -35,7 +35,9 @@ class VolumeLoss:
 def find_volume_loss(
     view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot, now: Instant
 ) -> VolumeLoss | None:
-    """Describe the first of a slot's volumes that is lost or cannot be trusted. Return None if all are available."""
+    """Describe the first of a slot's volumes whose data is lost or cannot be trusted. Return None if all of the slot's
+    volumes are available.
+    """
     for name in expand_volume_names(spec, service_id, slot):
         volume = view.volumes.get_by_name(name)
         if volume is None or volume.copies.recovery is not None:
@@ -48,9 +50,7 @@ def find_volume_loss(
 
 
 def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem | None:
-    """Return the problem of a volume whose data is only on nodes that have left the cluster, or None if that is not the
-    case.
-    """
+    """Return a `VolumeProblem` if the volume's data exists only on nodes that have left the cluster, and None otherwise."""
     homes = find_usable_primaries(view, volume)
     if not homes or volume.copies.recovery is not None or any(find_data_node(view, home) is not None for home in homes):
         return None

@@ -1,9 +1,8 @@
 """Decides how a volume fails over when its only primary node is lost. Pure.
 
-    its tasks are known to have stopped, and one is pending --promote the newest replica--> the replica's node is the
-    primary
-                                 |
-                                 +-- the lost node returns first: its data is newer, so the tasks go back to it
+A failover starts when the tasks on the lost node are known to have stopped and a replacement task is pending. The
+newest replica is then promoted, and its node becomes the primary node. If the lost node returns first, the tasks go
+back to it, because its data is newer.
 
 Tasks are known to have stopped if an operator has confirmed that the node is off, or if the volume has `--on-loss copy`
 and a partitioned node stops the tasks itself. A node that returns after a failover quarantines its data under another
@@ -36,7 +35,7 @@ from swarm.plan.volumes.replication import find_common_replicas, merge_replicati
 from swarm.plan.volumes.targets import can_transfer_now
 
 LOSS_HISTORY_MAX = 5
-"""The maximum number of earlier losses that are recorded for a volume."""
+"""The maximum number of past losses of a primary node that are recorded for a volume."""
 
 
 def find_lost_primary(view: StoreView, volume: Volume) -> VolumePrimary | None:
@@ -74,7 +73,8 @@ def plan_failover(view: StoreView, group: Sequence[Volume], now: Instant, ids: I
 def is_replica_too_old(view: StoreView, group: Sequence[Volume], replica: VolumeReplica) -> bool:
     """Return whether an automatic failover to this replica would lose more data than the replication policy allows.
 
-    The limit does not apply once an operator has fenced or removed the node: these commands show the age first.
+    The limit does not apply once an operator has fenced or removed the node, because those commands show the replica's
+    age to the operator first.
     """
     node = find_data_node(view, group[0].homes[0])
     return (
@@ -96,7 +96,7 @@ def _start_failover(
 
 
 def _has_no_writers(view: StoreView, volume: Volume, on_loss: FailoverPolicy) -> bool:
-    """Return whether nothing can still be writing to the volume on its lost node."""
+    """Return True if it is certain that no task is still writing to the volume on its lost node."""
     home = volume.homes[0]
     node = find_data_node(view, home)
     is_off = home.is_given_up if node is None else is_fenced(node) or on_loss is FailoverPolicy.COPY
@@ -132,10 +132,10 @@ def find_failover_replica(view: StoreView, group: Sequence[Volume]) -> VolumeRep
 def apply_failover_report(
     view: StoreView, snapshot: str, target: NodeId, now: Instant, error: str = "", *, is_gone: bool = False
 ) -> Transaction:
-    """Return the changes for a node's report that its replica was promoted, or that promotion failed. A late or
-    duplicate report changes nothing.
+    """Return the changes that apply a node's report on whether its replica was promoted to primary.
 
-    A replica that no longer exists is removed from the record, so that the next newest one is tried.
+    A late or duplicate report changes nothing. A replica that no longer exists is removed from the record, so that the
+    next newest replica is tried.
     """
     changes = list[Update]()
     for volume in list(view.volumes.all()):
@@ -172,14 +172,14 @@ def _complete_failover(view: StoreView, volume: Volume, recovery: VolumeFailover
 
 
 def _find_last_reported_token(primary: VolumePrimary) -> str:
-    """Return the token that the primary directory had when its node last reported."""
+    """Return the generation token that the primary directory had in its node's most recent report."""
     if primary.generation is None:
         return ""
     return primary.generation.token if primary.promotion is None else primary.promotion.token
 
 
 def make_lost_volume_name(name: str, now: Instant) -> str:
-    """Return the name under which a node keeps replaced data: `pgdata.lost-2026-12-24`."""
+    """Return the name under which a node quarantines a volume's replaced data, such as `pgdata.lost-2026-12-24`."""
     return f"{name}.lost-{format_utc_date(now)}"
 
 
@@ -230,8 +230,9 @@ def abandon_node_volumes(view: StoreView, node: Node) -> Transaction:
 
 
 def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instant, ids: IdGenerator) -> Transaction:
-    """Return the changes that fail a volume whose node has left over to the replica on `target`. Empty if that is not
-    possible.
+    """Return the changes that promote a volume's replica on `target` after the volume's primary node has left the cluster.
+
+    The transaction is empty if no such failover is possible.
     """
     group = find_volume_group(view, volume)
     copy = next((copy for copy in find_common_replicas(group) if copy.node_id == target.id), None)

@@ -16,9 +16,10 @@ from swarm.plan.volumes.migration import apply_copy_pass_report
 
 
 def assume_node_reports(view: StoreView, now: Instant) -> list[Transaction]:
-    """Return the transactions that would follow if every ready node carried out its volume requests at once.
+    """Return the transactions that would be committed if every ready node completed its pending volume requests
+    immediately.
 
-    Replication rounds are left out: a forecast must not count on a replica that does not exist yet.
+    Replication rounds are left out, because a forecast must not rely on a replica that does not exist yet.
     """
     groups: list[Transaction] = []
     failovers: dict[tuple[str, NodeId], None] = {}

@@ -74,7 +74,10 @@ def _explain_unmoved_volume(view: StoreView, volume: Volume, node_id: NodeId) ->
 
 
 def _find_untracked_state_on_node(view: StoreView, node_id: NodeId) -> Iterator[tuple[Task, LocalState]]:
-    """Yield the untracked state of each slot's last task on the node, unless its slot or service was removed."""
+    """Yield the node-local state on this node that the cluster does not track, paired with the task that it belongs to.
+
+    Only each slot's last task on the node is considered. Slots and services that were removed are skipped.
+    """
     tasks = sorted(view.tasks_of_node(node_id), key=lambda task: task.created_at)
     last = {(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task)}
     for task in sorted(last.values(), key=lambda task: format_task_name(view, task)):

@@ -36,7 +36,9 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, is_data_path
 
 _NON_LOCAL_FS_TYPES = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs", "ramfs"})
-"""File system types of the local driver whose content is remote, or does not outlive the container."""
+"""The file system types for which a volume of the `local` driver holds no node-local state, because the content is
+remote or does not outlive the container.
+"""
 
 
 class LocalStateKind(StrEnum):
@@ -55,7 +57,9 @@ class LocalState:
 
     kind: LocalStateKind
     name: str
-    """The volume's name with its placeholders, the host path of a bind mount, or the mount point of an unnamed volume."""
+    """The identifier of the state: a volume's name with its template placeholders unexpanded, the host path of a bind
+    mount, or the mount point of an anonymous volume.
+    """
 
     @property
     def is_anonymous(self) -> bool:
@@ -84,7 +88,7 @@ def list_local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalS
 
 
 def list_untracked_state(view: StoreView, task: Task) -> list[LocalState]:
-    """Return the task's node-local state that the cluster neither follows nor migrates."""
+    """Return the task's node-local state that the cluster neither tracks nor migrates."""
     spec = view.spec_of(task)
     if spec is None or not (found := list_local_state(spec, task)):
         return []

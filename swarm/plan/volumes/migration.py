@@ -36,13 +36,19 @@ from swarm.plan.volumes.targets import MoveTargets, can_transfer_now
 
 FINAL_COPY_TIMEOUT_MIN_S = 90.0
 FINAL_COPY_TIMEOUT_MAX_S = 900.0
-"""The upper bound of the time allowed for stopping the tasks and running the final pass. Within the bounds, the
-allowance is the move's duration so far. The stop grace period is added to it.
+"""The maximum time, in seconds, allowed for stopping a volume's tasks and running the final copy pass of a move.
+
+The actual timeout is the move's duration so far, clamped between `FINAL_COPY_TIMEOUT_MIN_S` and this value, plus the
+stop grace period.
 """
 FINAL_COPY_ERROR_GRACE_S = 20.0
-"""Seconds for which a final pass may keep failing. Long enough for a daemon or an engine to restart."""
+"""Seconds for which the final copy pass of a move may keep failing before the move is aborted. This is long enough for
+a daemon or a Docker Engine to restart.
+"""
 FIRST_REPORT_TIMEOUT_S = 30.0
-"""Seconds that a move waits for its source to report a volume that a user has just created there. Nodes scan every 10 s."""
+"""Seconds that a move waits for the source node to report a volume that a user has just created on it. Nodes scan their
+volumes every 10 s.
+"""
 DRAIN_RETRY_DELAY_S = 60.0
 DRAIN_RETRY_DELAY_MAX_S = 3600.0
 """The maximum backoff before a drain retries an aborted move. The delay starts at `DRAIN_RETRY_DELAY_S` and doubles
@@ -90,12 +96,16 @@ def check_move_source(view: StoreView, volume: Volume) -> str:
 
 
 def _has_no_directory(volume: Volume) -> bool:
-    """Return whether an operator has named the volume's node, and that node has not reported any data so far."""
+    """Return True if an operator has specified which node holds the volume, but that node has not reported any data for
+    it yet.
+    """
     return is_awaiting_first_use(volume.homes[0]) and find_directory(volume, volume.homes[0].node_id) is None
 
 
 def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPlan:
-    """Return the next step for the volume and the volumes that move with it. The step is empty while a node is copying."""
+    """Return the next step in moving this volume and the volumes that move with it. The step has no changes while a
+    node is still copying data.
+    """
     group = find_volumes_moving_together(view, volume)
     moves = [one.move for one in group if one.move is not None]
     if not moves:
@@ -124,7 +134,9 @@ def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPla
 
 
 def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Transaction:
-    """Stop the tasks, and start the final pass once all of them have finished."""
+    """Return the changes that stop the tasks writing to these volumes. Once all of those tasks have terminated, return
+    the changes that start the final copy pass.
+    """
     if not writers:
         stopped = [one for one in group if one.move is not None and one.move.step is VolumeMovePhase.STOPPING]
         return tuple([Update(_update_move(one, step=VolumeMovePhase.LAST, error="")) for one in stopped])
@@ -211,7 +223,7 @@ def _complete_move(view: StoreView, volume: Volume) -> Volume:
 
 
 def cancel_move(volume: Volume) -> Volume:
-    """Return the volume without its move. The data stays at the source."""
+    """Return the volume with its move canceled. The data stays on the source node."""
     move = volume.move
     if move is None:
         return volume
@@ -235,7 +247,9 @@ def _abort_move(volume: Volume, error: str, now: Instant) -> Volume:
 def apply_copy_pass_report(
     volume: Volume, transfer_token: str, step: VolumeMovePhase, now: Instant, error: str = ""
 ) -> Volume:
-    """Return the volume after the target has finished this step, or has failed. A late or repeated report changes nothing."""
+    """Apply the target node's report that a copy pass has finished or failed, and return the updated volume. A late or
+    duplicate report changes nothing.
+    """
     move = volume.move
     if move is None or (move.ticket, move.step) != (transfer_token, step) or move.is_whole:
         return volume
@@ -247,7 +261,11 @@ def apply_copy_pass_report(
 
 
 def record_move_error(volume: Volume, error: str, now: Instant) -> Volume:
-    """Return the volume with a node's error. While the service is stopped, an error brings the deadline forward."""
+    """Return the volume with a node's error recorded on its move.
+
+    If the service is currently stopped for the move, the move's deadline is shortened to at most
+    `FINAL_COPY_ERROR_GRACE_S` from now.
+    """
     move = volume.move
     assert move is not None, "cannot record an error for a move that does not exist"
     if move.step not in _TASKS_STOPPED_PHASES:
@@ -262,8 +280,9 @@ def _update_move(volume: Volume, **changes: object) -> Volume:
 
 
 def find_colocated_volumes(view: StoreView, volume: Volume) -> list[Volume]:
-    """Return the volume and the volumes on the same nodes that are used together with it, by services or by unfinished
-    tasks.
+    """Return this volume and the volumes that are colocated with it.
+
+    A volume is colocated if it is on the same nodes and a service or an unfinished task uses both volumes together.
     """
     names = {one.name for one in find_volume_group(view, volume)}
     for task in find_unfinished_consumers(view, volume.name):
@@ -305,7 +324,7 @@ class DrainMove:
 
 
 def find_drain_moves(view: StoreView, quarantined: Collection[str] = ()) -> list[DrainMove]:
-    """Return the moves that drained nodes still need and for which a target exists.
+    """Return the volume moves that are still needed to empty drained nodes. Moves that have no possible target are omitted.
 
     Every volume that a service uses is moved, whether or not a task is running. A volume with data on several nodes
     stays, since its tasks can run on the other nodes. The volumes and services in `quarantined` are skipped.

@@ -1,4 +1,6 @@
-"""The `moves` planner: advances volume moves through the steps that need no copying, and starts moves off drained nodes."""
+"""Implements the `moves` planner, which advances volume moves through the steps that need no copying, and starts moving
+volumes off drained nodes.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,9 @@ class MovesPlanner:
     slice_keys = 50
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[VolumeMovesMemory, Iterable[str]]:
-        """Return the initial state and keys: all volumes that are being moved, and the drained nodes."""
+        """Return the initial memory and the keys to plan: the names of all volumes that are being moved, and the key
+        for drained nodes.
+        """
         names = frozenset([volume.name for volume in view.volumes.all() if volume.move is not None])
         return VolumeMovesMemory(names, aside=frozenset(aside)), (*sorted(names), DRAINED_NODES_KEY)
 

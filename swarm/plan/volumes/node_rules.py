@@ -30,14 +30,14 @@ class StoredMarker:
 
     marker: VolumeMarker
     origin: str = ""
-    """The name of the volume that quarantined data came from; empty for other data."""
+    """The name of the original volume if this directory holds quarantined data, and otherwise an empty string."""
     sequence: int = 0
     """A counter that orders the replicas of one volume on this node. Timestamps cannot do that, because a clock may be
     set back.
     """
     is_protected: bool = False
-    """Whether the data may have writes that its generation does not account for. Protected data is never deleted
-    automatically.
+    """Whether the directory may contain writes that are not reflected in its recorded generation. Protected data is
+    never deleted automatically.
     """
 
     @property
@@ -76,7 +76,9 @@ def decode_marker(text: str) -> StoredMarker:
 
 
 def parse_quarantine_name(volume: str) -> str:
-    """Return NAME for a volume called `NAME.lost-DATE[-N]`, and an empty string for any other."""
+    """Return the original volume name NAME from a quarantine name of the form `NAME.lost-DATE[-N]`, or an empty string
+    if the name has another form.
+    """
     match = _QUARANTINE_NAME_PATTERN.fullmatch(volume)
     return match[1] if match else ""
 
@@ -87,8 +89,9 @@ def format_day(now: Instant) -> str:
 
 
 def check_start_without_leader(directories: Iterable[VolumeDirectory]) -> str:
-    """Return why a task must wait when the leader is too old to perform volume admission, or an empty string if it may
-    start.
+    """Return the reason why a task must wait before using these directories, or an empty string if it may start.
+
+    The node uses this local check when the leader's version is too old to perform volume admission.
     """
     for one in directories:
         # The leftovers of an earlier release are SUPERSEDED too, but only a leader of that release knows whether to use
@@ -110,7 +113,10 @@ class DisplacedDataAction(Enum):
 
 
 def decide_displacement(old: StoredMarker | None, new: VolumeMarker, *, is_empty: bool) -> DisplacedDataAction:
-    """Decide what happens to the mounted path, whose marker is `old`, when the data that `new` describes arrives."""
+    """Decide what to do with the existing data at a volume's mounted path when new data replaces it.
+
+    `old` is the marker of the existing data, and `new` is the marker of the new data.
+    """
     if old is not None and old.marker.role is DirectoryRole.PRIMARY:
         assert old.marker.generation is not None, "a primary directory must have a generation"
         # Data without a generation cannot prove that it is the newer of the two.
@@ -125,12 +131,15 @@ def decide_displacement(old: StoredMarker | None, new: VolumeMarker, *, is_empty
 
 
 def is_same_or_newer(generation: Generation | None, token: str) -> bool:
-    """Return whether a generation has this token, or has replaced the one that has it."""
+    """Return whether `generation` is the generation identified by `token`, or has superseded that generation."""
     return generation is not None and (generation.token == token or token in generation.ancestors)
 
 
 def _are_writes_included(old: VolumeMarker, new: VolumeMarker) -> bool:
-    """Return whether the new data has every write that SUPERSEDED or INCOMING data had when it was marked."""
+    """Return whether the new data contains every write that the old data had when its marker was written.
+
+    `old` is the marker of a directory whose role is SUPERSEDED or INCOMING.
+    """
     if old.role is DirectoryRole.INCOMING and not new.snapshot and old.successor and old.successor == new.successor:
         return True  # the same move is repeating its final pass
     if new.generation is None:
@@ -143,7 +152,10 @@ def _are_writes_included(old: VolumeMarker, new: VolumeMarker) -> bool:
 
 
 def matches_promotion(stored: StoredMarker | None, token: str) -> bool:
-    """Return whether a directory is the one that a promotion refers to. An empty token refers to data without a generation."""
+    """Return whether the directory with the marker `stored` is the directory that a promotion identifies by `token`.
+
+    An empty token identifies data that has no generation.
+    """
     if stored is None:
         return not token
     return token == stored.token or (bool(token) and token == stored.marker.successor)
@@ -162,8 +174,8 @@ def plan_replica_rotation(
 ) -> ReplicaRotation:
     """Decide which of `replicas` (oldest first) to delete or quarantine to make room for a new replica of `source`.
 
-    One is kept as the previous replica: `base`, which the store relies on until the new replica is reported, or else
-    the newest one that the source includes.
+    One existing replica is kept. This is `base` if it exists, because the store relies on it until the new replica is
+    reported. Otherwise it is the newest replica whose writes are all contained in `source`.
     """
 
     def is_included(replica: StoredMarker) -> bool:
@@ -188,7 +200,9 @@ def plan_replica_rotation(
 
 
 def find_obsolete_replicas(replicas: Sequence[StoredMarker], snapshot: str) -> list[str]:
-    """Return the snapshot ids of those `replicas` (oldest first) whose every write is also in the replica `snapshot`."""
+    """Return the snapshot IDs of the replicas that the replica `snapshot` makes obsolete, because it contains all of
+    their writes. `replicas` must be ordered oldest first.
+    """
     index = [replica.marker.snapshot for replica in replicas].index(snapshot)
     chosen = replicas[index].marker.generation
     return [

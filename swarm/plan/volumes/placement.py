@@ -48,11 +48,13 @@ class VolumeAffinity:
     text: str
     """A description of where the volumes are, such as `volume pgdata is on w1`."""
     elsewhere: str = "would start with an empty one"
-    """The reason why the task cannot run on other nodes."""
+    """The reason why the task cannot run on other nodes. By default, it is that the task would start there with an
+    empty volume.
+    """
     names: tuple[str, ...] = ()
     """The names of the volumes that can be moved."""
     remedy: str = ""
-    """The operator's remedy; empty if waiting is enough."""
+    """The action that the operator should take, or an empty string if the operator only has to wait."""
     allows_drained: bool = False
     """Whether the task may start on one of `nodes` although it is drained. See `is_held_by_failed_move`."""
 
@@ -63,7 +65,9 @@ class LocalVolume:
 
     name: str
     source: str
-    """The mount's source, with its placeholders. A volume with placeholders belongs to one service."""
+    """The mount's source, with any template placeholders unexpanded. A volume whose source has placeholders belongs to
+    a single service.
+    """
     service_id: ServiceId
     slot: Slot
     is_external: bool = False
@@ -130,9 +134,10 @@ def _compute_single_volume_affinity(
 
 
 def is_held_by_failed_move(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> bool:
-    """Return whether a move has stopped this slot and was then aborted.
+    """Return True if a volume move stopped the task in this slot and was then aborted.
 
-    The slot must run again where its data is, even on a drained node. The drain retries the move later.
+    The slot's task must restart on the node that has its data, even if that node is drained. The drain retries the move
+    later.
     """
     if not isinstance(spec.mode, Replicated):
         return False
@@ -156,7 +161,9 @@ def find_blocking_problem(view: StoreView, volume: Volume) -> VolumeProblem | No
 
 
 def describe_transition(view: StoreView, volume: Volume) -> str:
-    """Describe the final pass or the failover during which no task may start; empty if there is none."""
+    """Describe the operation that currently keeps the volume's tasks from starting: either the final copy pass of a
+    volume move, or a failover. Return an empty string if neither is in progress.
+    """
     move, recovery = volume.move, volume.copies.recovery
     if move is not None and move.step in (VolumeMovePhase.STOPPING, VolumeMovePhase.LAST):
         error = f" ({move.error})" if move.error else ""
@@ -170,8 +177,8 @@ def describe_transition(view: StoreView, volume: Volume) -> str:
 
 
 def find_usable_primaries(view: StoreView, volume: Volume) -> tuple[VolumePrimary, ...]:
-    """Return the primaries on which tasks may start. A service that was scaled down to one replica returns to its
-    original data.
+    """Return the volume's primaries on which tasks may start. If a service was scaled down to one replica, the extra
+    primaries are excluded, so that the service goes back to its original data.
     """
     originals = tuple([home for home in volume.homes if not home.is_extra])
     if len(originals) == len(volume.homes) or count_desired_primaries(view, volume.name) > 1:
@@ -186,7 +193,9 @@ def may_add_primary(view: StoreView, volume: Volume) -> bool:
 
 
 def _is_data_unreachable(view: StoreView, volume: Volume) -> bool:
-    """Return whether none of the nodes with the volume's data is ready. A task elsewhere would then start empty."""
+    """Return True if no node that has the volume's data is ready. A task on any other node would then start with an
+    empty volume.
+    """
     nodes = [find_data_node(view, home) for home in volume.homes]
     return bool(nodes) and all(node is None or node.status.state is not NodeState.READY for node in nodes)
 
@@ -216,7 +225,9 @@ def _has_generation(volume: Volume) -> bool:
 
 
 def _exclude_nodes_with_stale_data(view: StoreView, volume: Volume | None) -> VolumeAffinity | None:
-    """Exclude the nodes that have returned with a former primary and have not quarantined it yet."""
+    """Return an affinity that excludes nodes with stale data, or None if there are no such nodes. A node has stale data
+    if it came back with a former primary directory that it has not yet quarantined.
+    """
     if volume is None:
         return None
     nodes = [find_data_node(view, one) for one in volume.copies.lost if not one.is_set_aside]
@@ -252,15 +263,16 @@ def _find_owner_tasks(view: StoreView, volume: LocalVolume) -> list[Task]:
 
 
 def _find_last_writers(tasks: Iterable[Task]) -> list[Task]:
-    """Return the newest task of each slot that has run. `tasks` must be sorted by slot and age."""
+    """Return, for each slot, the newest task that has ever run. `tasks` must be sorted by slot and age."""
     return list({(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task)}.values())
 
 
 def record_writers(view: StoreView, volume: LocalVolume, stored: Volume | None, now: Instant) -> Volume | None:
-    """Return the volume with the primary nodes that its running tasks imply, or None if no task has written to it yet.
+    """Return the volume with the nodes of its running tasks recorded as primaries, or None if no task has written to
+    the volume yet.
 
-    Admission records most primaries. This function adds those of tasks that started without admission, and drops
-    primaries after a service was scaled down.
+    Most primaries are recorded when a task is admitted to its node. This function adds the primaries of tasks that
+    started without admission, and drops unused primaries after a service was scaled down.
     """
     tasks = _find_owner_tasks(view, volume)
     writers = [task for task in tasks if is_task_active(view, task) and has_task_ever_run(task)]
@@ -280,8 +292,8 @@ def record_writers(view: StoreView, volume: LocalVolume, stored: Volume | None, 
 
 
 def _drop_unused_primaries(view: StoreView, volume: Volume, used_node_ids: Collection[NodeId]) -> Volume:
-    """Remove unused primaries once all of the service's replicas run on other ones. Extra primaries never displace the
-    original data.
+    """Remove the volume's unused primaries once all of the service's replicas are running on the remaining primaries.
+    The primary with the original data is kept if only extra primaries are in use.
     """
     in_use = [home for home in find_usable_primaries(view, volume) if home.node_id in used_node_ids]
     if len(in_use) < count_desired_primaries(view, volume.name) or volume.move is not None:
@@ -313,7 +325,9 @@ def drop_extra_primaries(view: StoreView, volume: Volume) -> Volume:
 
 
 def stop_misplaced_tasks(view: StoreView, volume: Volume) -> list[Advance]:
-    """Return the changes that stop tasks on nodes without the volume's current data. Their replacements follow the data."""
+    """Return the changes that stop tasks on nodes that lack the volume's current data. The replacement tasks are placed
+    where the data is.
+    """
     if not _has_generation(volume):
         return []
     usable = find_usable_primaries(view, volume)

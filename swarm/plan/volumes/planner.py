@@ -47,8 +47,8 @@ class VolumesMemory:
 
 
 class VolumesPlanner:
-    """The `volumes` planner. Its keys are task ids, `VOLUME_KEY_PREFIX` plus a name, and `SERVICE_KEY_PREFIX` or
-    `NODE_KEY_PREFIX` plus an id.
+    """The `volumes` planner. Each of its keys is a task ID, a volume name prefixed with `VOLUME_KEY_PREFIX`, a service
+    ID prefixed with `SERVICE_KEY_PREFIX`, or a node ID prefixed with `NODE_KEY_PREFIX`.
     """
 
     name = "volumes"

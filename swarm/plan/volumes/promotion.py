@@ -1,7 +1,8 @@
-"""Builds the new generation for a failover, or for an operator's choice of data other than the newest. Pure.
+"""Builds a volume's new generation after a failover, or after an operator has chosen data that is not the newest. Pure.
 
-The new generation replaces every known generation of the volume, so that no marker can overrule the decision later. It
-includes only what the chosen data provably contains, so that everything else is kept.
+The new generation replaces every known generation of the volume, so that no marker reported later can overrule the
+decision. It lists as included only the snapshots and generations that the chosen data provably contains, so all other
+data is kept.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from swarm.plan.volumes.directories import find_newest_generations, list_reporte
 def derive_promoted_generation(
     volume: Volume, replaced: Iterable[VolumePrimary], chosen: VolumeDirectory | None, snapshot: str, token: str
 ) -> Generation:
-    """Return the generation that starts from `chosen`, or empty if that is None, and replaces the primaries in `replaced`.
+    """Return the new generation for a promotion of the directory `chosen`, or for an empty volume if `chosen` is None.
 
-    `snapshot` is the id of the chosen replica; empty for other data.
+    The new generation supersedes the generations of the primaries in `replaced`. `snapshot` is the snapshot ID if the
+    chosen directory is a replica, and an empty string otherwise.
     """
     own = None if chosen is None else chosen.marker.generation
     parents = [*filter(None, [own]), *(home.generation for home in replaced if home.generation is not None)]
@@ -41,7 +43,9 @@ def _find_older_snapshots(volume: Volume, snapshot: str) -> list[str]:
 
 
 def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> Volume:
-    """Return the volume with new primaries, and without the operations and replicas that belonged to the former ones."""
+    """Return the volume with its primaries replaced. The operations and replicas that belonged to the former primaries
+    are dropped.
+    """
     copies, generation = volume.copies, primaries[0].generation
     nodes = {home.node_id for home in primaries}
     kept = [
@@ -64,8 +68,8 @@ def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> V
 
 
 def _is_snapshot_in_history(volume: Volume, generation: Generation | None, snapshot: str) -> bool:
-    """Return whether a later failover to this snapshot would roll back within the new history, rather than switch to a
-    diverged one.
+    """Return True if the snapshot is part of the history of `generation`. A later failover to the snapshot would then
+    be a rollback, not a switch to diverged data.
     """
     if generation is None:
         return True

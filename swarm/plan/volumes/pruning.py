@@ -24,7 +24,9 @@ def find_prune_obstacle(view: StoreView, volume: Volume) -> str:
 
 
 def find_obsolete_directories(volume: Volume) -> list[VolumeDirectory]:
-    """Return the directories that `prune` deletes by default: those whose data the primary includes and that nothing needs."""
+    """Return the directories that `swarm volume prune` deletes by default. A directory qualifies if the primary already
+    contains its data and the directory is no longer needed.
+    """
     included = [one for one in volume.directories if classify_directory(volume, one) is DirectoryRelation.INCLUDED]
     return [one for one in included if not find_reason_to_keep(volume, one)]
 

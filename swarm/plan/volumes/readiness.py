@@ -32,7 +32,7 @@ class VolumeProblem:
 
     text: str
     remedy: str = ""
-    """The operator's remedy; empty if waiting is enough."""
+    """The action that the operator should take, or an empty string if the operator only has to wait."""
     is_conflict: bool = False
 
 
@@ -52,7 +52,9 @@ def find_volume_problem(
 
 
 def find_unreported_nodes(view: StoreView) -> list[Node]:
-    """Return the nodes that are expected to report their directories soon, and have not done so since a restore."""
+    """Return the nodes that have not reported their volume directories since a backup was restored, but are expected to
+    do so soon.
+    """
     return [
         node
         for node in view.nodes()
@@ -69,7 +71,9 @@ def format_promotion_advice(name: str) -> str:
 
 
 def check_restore_verification(view: StoreView, volume: Volume) -> VolumeProblem | None:
-    """Return a problem that lists the nodes a restored volume is waiting for, or None if it is not waiting."""
+    """Return a problem that names the nodes whose reports the volume still needs after a backup was restored. Return
+    None if the volume is not waiting for any node.
+    """
     if volume.verification is None:
         return None
     awaited = volume.verification.awaited
@@ -161,7 +165,9 @@ def _holds_current_data(
 
 
 def is_adoptable_after_restore(directory: VolumeDirectory) -> bool:
-    """Return whether unmarked data is plausibly the primary, although the store that names its node may be out of date."""
+    """Return True if the directory has data but no marker. After a restore, such a directory can plausibly be adopted
+    as the primary, even though the restored store may be out of date.
+    """
     return directory.marker.role is DirectoryRole.UNMARKED and not directory.is_empty
 
 

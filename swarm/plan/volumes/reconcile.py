@@ -74,12 +74,14 @@ def apply_directory_report(
 
 
 def create_unlisted_volume(name: str, now: Instant) -> Volume:
-    """Return a new, unlisted record for a volume that is not in the store."""
+    """Return a new record, marked as unlisted, for a volume that is not yet in the store."""
     return Volume(name, created_at=now, is_unlisted=True)
 
 
 def replace_directories(volume: Volume, node_id: NodeId, reported: Iterable[VolumeDirectory]) -> Volume:
-    """Return the volume with a node's new report. A measurement is kept until its directory's marker changes."""
+    """Return the volume with one node's directories replaced by the directories that the node has just reported. A
+    directory keeps its earlier size measurement until its marker changes.
+    """
     fresh: dict[str, VolumeDirectory] = {}
     for directory in reported:
         old = find_directory(volume, node_id, directory.location)
@@ -114,7 +116,9 @@ def _is_directory_present(volume: Volume, node_id: NodeId, location: str, token:
 
 
 def _discover_primary(view: StoreView, volume: Volume) -> Volume:
-    """Attach a volume that a service has started to use to the data that nodes already have under its name."""
+    """Find the primary of a volume that a service has just started to use, among the directories that nodes already
+    have under the volume's name.
+    """
     services = find_consumer_services(view, volume.name)
     if not services:
         return volume
@@ -192,8 +196,8 @@ def _adopt_primary(view: StoreView, volume: Volume, primary: VolumePrimary, ids:
 
 
 def _match_unmarked_by_hostname(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumePrimary:
-    """Recognize a rejoined host whose data was never reported with a marker. It is matched by hostname, but only if it
-    has data.
+    """Assign the primary to a host that has rejoined the cluster, in the case where its data was never reported with a
+    marker. The host is matched by hostname, and only if it has data for the volume.
     """
     for directory in volume.directories:
         node = view.node(directory.node_id)
@@ -225,7 +229,9 @@ def _confirm_promotion(volume: Volume, primary: VolumePrimary) -> VolumePrimary:
 
 
 def _advance_to_newest_generation(volume: Volume, primary: VolumePrimary) -> VolumePrimary:
-    """Advance a primary whose generation the markers prove to be out of date. `_locate_primary` then finds its node."""
+    """Move a primary to the newest generation if the reported markers prove that its recorded generation is out of
+    date. `_locate_primary` then finds the node that has the newest generation.
+    """
     current = primary.generation
     if current is None:
         return primary
@@ -248,9 +254,11 @@ def _advance_to_newest_generation(volume: Volume, primary: VolumePrimary) -> Vol
 
 
 def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumePrimary:
-    """Attach a primary whose node is unknown, or has left, to the node that reports its data.
+    """Assign the primary to the node that reports its data, if the primary's recorded node is unknown or has left the
+    cluster.
 
-    A node that is only down keeps its volumes: the same marker elsewhere may be on an older clone of its disk.
+    A node that is merely down keeps its volumes, because another node that reports the same marker may have an older
+    clone of its disk.
     """
     if primary.generation is None or view.node(primary.node_id) is not None:
         return primary
@@ -265,7 +273,9 @@ def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> 
 
 
 def _has_data_of(directory: VolumeDirectory, generation: Generation, promotion: VolumePromotion | None) -> bool:
-    """Return whether a mounted path is the primary of `generation`, or will be after the pending promotion."""
+    """Return True if this mounted directory is the primary directory of `generation`, or will be once the pending
+    promotion completes.
+    """
     if is_primary_of(directory, generation):
         return True
     if promotion is None or not promotion.token or promotion.location:
@@ -276,7 +286,9 @@ def _has_data_of(directory: VolumeDirectory, generation: Generation, promotion: 
 
 
 def _continue_verification(view: StoreView, volume: Volume, ids: IdGenerator) -> Volume:
-    """Stop waiting for nodes that have reported, and start a new generation once all of them have."""
+    """Advance the verification of a restored volume. Remove the nodes that have reported from the list of awaited
+    nodes, and start a new generation once all nodes have reported.
+    """
     assert volume.verification is not None, "the volume must be under verification after a restore"
     awaited = tuple([one for one in volume.verification.awaited if _is_node_still_awaited(view, volume, one)])
     volume = evolve(volume, verification=RestoreVerification(awaited))
@@ -308,8 +320,8 @@ def _is_node_still_awaited(view: StoreView, volume: Volume, awaited: AwaitedNode
 
 
 def _confirm_replicas(view: StoreView, volume: Volume) -> Volume:
-    """Keep only the replicas that their nodes report, and make up any shortfall with reported replicas that are not
-    recorded.
+    """Drop the recorded replicas that their nodes no longer report. If too few replicas remain, add replicas that nodes
+    report but that are not yet recorded.
     """
     copies = volume.copies
     if copies.recovery is not None:
@@ -337,7 +349,9 @@ def _is_replica_confirmed(view: StoreView, volume: Volume, replica: VolumeReplic
 def _add_reported_replicas(
     view: StoreView, volume: Volume, replicas: Sequence[VolumeReplica], missing_count: int
 ) -> list[VolumeReplica]:
-    """Recover the record of replicas after a restore, or after their holder has rejoined."""
+    """Return `replicas` plus up to `missing_count` replicas that nodes report but the store does not list. This is
+    needed after a restore, or after a node that holds a replica has rejoined.
+    """
     taken: set[NodeId] = {*volume.nodes, *(one.node_id for one in replicas)}
     if volume.copies.round is not None:
         taken.add(volume.copies.round.target)  # it reports the replica together with those of the other volumes

@@ -25,8 +25,8 @@ class ReplicaHealth:
 
     @property
     def stale_after_s(self) -> float:
-        """The age in seconds at which a replica has missed a replication round. The alert SwarmVolumeReplicaStale uses
-        the same formula.
+        """The age, in seconds, beyond which a replica is considered to have missed a replication round. The
+        SwarmVolumeReplicaStale alert uses the same formula.
         """
         return 2 * self.rule.every_s + REPLICATION_TRANSFER_ALLOWANCE_S
 

@@ -31,7 +31,8 @@ from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_
 from swarm.plan.volumes.targets import can_transfer_now, choose_replica_target
 
 REPLICA_NODE_GRACE_S = 600.0
-"""Seconds for which a node with a replica may be unavailable before another node receives a full replica instead."""
+"""Seconds to wait for an unavailable node that holds a replica. After that, a full replica is sent to another node instead.
+"""
 
 
 @frozen
@@ -46,7 +47,9 @@ class ReplicationStep:
 
 
 def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: str, now: Instant) -> ReplicationStep:
-    """Return the next replication step for the group. `transfer_token` is the transfer token to use if a new round starts."""
+    """Return the next replication step for a group of colocated volumes. `transfer_token` is used if the step starts a
+    new round.
+    """
     rule, source, trouble = (
         merge_replication_rules(group),
         _find_source_node(group),
@@ -118,8 +121,8 @@ def merge_replication_rules(group: Iterable[Volume]) -> ReplicationPolicy:
 def apply_round_report(
     view: StoreView, transfer_token: str, target: NodeId, now: Instant, *, age_s: float, paused_s: float, error: str
 ) -> Transaction:
-    """Return the changes for a target's report that it has a complete replica, or that the round failed. A late or
-    duplicate report changes nothing.
+    """Return the changes that record the result of a replication round, as reported by the target node: either a
+    complete replica or a failure. A late or duplicate report changes nothing.
     """
     group = [volume for volume in view.volumes.all() if _matches_round(volume.copies.round, transfer_token, target)]
     round = group[0].copies.round if group else None
@@ -138,8 +141,8 @@ def apply_round_report(
 def abort_replication_round(
     view: StoreView, transfer_token: str, target: NodeId, error: str, now: Instant
 ) -> Transaction:
-    """Return the changes that abort a replication round that paused the service for too long. The next round waits for
-    the full interval.
+    """Return the changes that abort a replication round because it paused the service for too long. The next round
+    starts only after a full replication interval.
     """
     group = [volume for volume in view.volumes.all() if _matches_round(volume.copies.round, transfer_token, target)]
     failure = ReplicationFailure(error, now)
@@ -151,7 +154,9 @@ def _matches_round(round: ReplicationRound | None, transfer_token: str, target: 
 
 
 def _find_source_node(group: Sequence[Volume]) -> NodeId:
-    """Return the node that is the only primary node of all the volumes, or `NO_NODE` if there is no such node."""
+    """Return the primary node that all of the volumes share, or `NO_NODE` unless they all have the same single primary
+    node.
+    """
     homes = {tuple(home.node_id for home in volume.homes) for volume in group}
     return next(iter(homes))[0] if len(homes) == 1 and len(next(iter(homes))) == 1 else NO_NODE
 

@@ -1,6 +1,7 @@
-"""Makes the volumes of a restored backup wait until nodes have confirmed them. Pure.
+"""Makes the volumes in a restored backup wait until the nodes have confirmed where the data is. Pure.
 
-Volumes may have moved or failed over since the backup was made. Repeating an operation of that time would replace newer data.
+Volumes may have moved or failed over since the backup was made. Repeating an operation that was in progress at the time
+of the backup would overwrite newer data.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from swarm.plan.volumes.directories import writes_markers
 
 
 def require_verification(view: StoreView) -> Transaction:
-    """Return the changes that put a restored backup's volumes under verification. Call it before the backup's managers
-    are removed.
+    """Return the changes that make the volumes in a restored backup wait for confirmation from their nodes. Call this
+    before the managers listed in the backup are removed.
     """
     changes: list[Change] = [
         Update(evolve(node, volume_report=VolumeReportState.AWAITED)) for node in view.nodes() if writes_markers(node)
@@ -47,8 +48,8 @@ def _mark_unverified(view: StoreView, volume: Volume) -> Volume:
 
 
 def _revoke_empty_start_permission(primary: VolumePrimary) -> VolumePrimary:
-    """Withdraw the permission to start empty, since tasks may have written data since the backup. An abandoned node is
-    waited for again.
+    """Revoke the primary's permission to start with an empty volume, since tasks may have written data after the backup
+    was made. If the cluster had given up on the primary's node, it waits for that node again.
     """
     may_be_empty = primary.promotion is not None and primary.promotion.source in (
         PromotionSource.NEW,

@@ -17,7 +17,7 @@ from swarm.plan.volumes.placement import list_slot_volumes
 
 
 def find_scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield the warnings for replacing the spec of the existing service of this name with `spec`."""
+    """Yield the scale-up warnings that apply if the existing service with the same name is updated to `spec`."""
     service = view.get_service_by_name(spec.name)
     if service is None or not isinstance(spec.mode, Replicated) or not isinstance(service.spec.mode, Replicated):
         return

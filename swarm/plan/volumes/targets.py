@@ -45,7 +45,7 @@ class MoveTargets:
                 self.reserve([volume], volume.move.target)
 
     def reserve(self, volumes: Sequence[Volume], target: NodeId) -> None:
-        """Subtract the capacity of the tasks that will follow these volumes to `target`."""
+        """Reserve capacity on `target` for the tasks that will move there with these volumes."""
         room = self._capacities.get(target)
         for task in [task for volume in volumes for task in find_desired_consumers(self._view, volume.name)]:
             spec = self._view.spec_of(task)
@@ -61,7 +61,9 @@ class MoveTargets:
         return self._check_target_for_services(_find_dependent_services(self._view, volumes), target)
 
     def choose(self, volumes: Sequence[Volume]) -> NodeId | None:
-        """Return the suitable node with the fewest tasks. The target of an aborted move comes last."""
+        """Return the suitable node with the fewest tasks, or None if no node is suitable. A node that was the target of
+        an aborted move is chosen only as a last resort.
+        """
         services = _find_dependent_services(self._view, volumes)
         sources = {id for volume in volumes for id in volume.nodes}
         failed = {volume.move_failure.target for volume in volumes if volume.move_failure is not None}

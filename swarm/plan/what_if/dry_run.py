@@ -27,7 +27,7 @@ No real state needs nearly this many, because one call changes hundreds of tasks
 """
 
 PROPOSAL_CALLS_MAX = 100
-"""The maximum number of calls to one planner when collecting the changes it would make."""
+"""The maximum number of times that a planner is called while its proposed changes are being collected."""
 
 
 class NoConvergenceError(RuntimeError):
@@ -90,7 +90,9 @@ class DryRun:
             planner_state.wake = {}
 
     def _quarantine(self, planner_state: _PlannerState, bug: PlanningError) -> None:
-        """Restart a planner without the objects that made it crash, because its memory may be partly updated."""
+        """Restart a planner, excluding the objects that made it crash. The restart is needed because the crash may have
+        left the planner's state partly updated.
+        """
         # If these objects are already quarantined, restarting would only crash again.
         if not self._quarantines or planner_state.aside.issuperset(bug.ids):
             raise bug
@@ -100,7 +102,9 @@ class DryRun:
     def commit(
         self, groups: Sequence[Transaction], index: Version | None = None
     ) -> tuple[list[TransactionResult], list[Event]]:
-        """Apply transactions as the log entry `index`, by default the next one, and mark the affected keys dirty."""
+        """Apply the transactions as the log entry at `index` (by default, the next index), and mark the affected keys
+        as dirty.
+        """
         results, events = self.store.apply(groups, Version(self.store.version + 1) if index is None else index)
         for seat in self._seats:
             try:
@@ -141,7 +145,9 @@ class DryRun:
         return False
 
     def plan_concurrently(self) -> Iterator[None]:
-        """Call every planner that has work on the same state, then commit their plans. Yield after each call."""
+        """Run all planners that have work against the same store state, and only then commit their plans. Yield after
+        each planner call.
+        """
         plans = []
         for seat in self._seats:
             self._queue_due_wakeups(seat)

@@ -45,13 +45,14 @@ from swarm.plan.what_if.service_preview import build_store_copy
 from swarm.plan.what_if.simulated_agents import SimulatedAgents
 
 SIMULATION_ROUNDS_MAX = 2_000
-"""The maximum number of simulation rounds, each of planning followed by agent reports. Draining a full node takes about
-ten.
+"""The maximum number of simulation rounds. In each round, the planners run and then the agents report. Draining a full
+node takes about ten rounds.
 """
 SETTLING_TIME_S = 600.0
 """Seconds to keep simulating after the last node is declared lost. Restart delays and dependency waits have ended by then."""
 STARTUP_TIME_MAX_S = 600.0
-"""The longest past startup time, in seconds, that is used for estimates. A task that took longer was waiting for something.
+"""The longest observed task startup time, in seconds, that estimates take into account. A task that took longer is
+assumed to have been blocked rather than starting.
 """
 NO_QUORUM_MESSAGE = "the managers have no quorum, so the task is not replaced"
 TASKS_PER_SLICE = 500
@@ -133,7 +134,9 @@ def make_simulated_nodes(template: Node, count: int, highest_node_number: int, i
 
 # --- the simulation ------------------------------------------------------------------------------------------------
 def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks: Sequence[Task]) -> Iterator[None]:
-    """Apply the scenario, and simulate until every affected task has been replaced or cannot be."""
+    """Apply the scenario, and simulate until every affected task has either been replaced or turned out to be
+    impossible to replace.
+    """
     store, began = dry_run.store, dry_run.now
     cluster = store.cluster
     missed_s, silent_s = _compute_detection_delays_s(store, scenario)
@@ -190,7 +193,7 @@ def _compute_detection_delays_s(store: Store, scenario: WhatIfScenario) -> tuple
 def _compute_lease_expiries(
     specs: Iterable[ServiceSpec | None], cluster: Cluster | None, start_time: Instant, down_after_s: float
 ) -> set[Instant]:
-    """Return the times at which the managers orphan the at-most-one tasks on lost nodes."""
+    """Return the times at which the managers would mark the at-most-one tasks on lost nodes as orphaned."""
     waits = [get_replace_after_s(spec, cluster) for spec in specs if spec is not None and spec.at_most_one]
     return {Instant(start_time + max(SAFE_REPLACEMENT_DELAY_S, down_after_s + (wait_s or 0.0))) for wait_s in waits}
 
@@ -221,7 +224,9 @@ def _is_task_outcome_final(store: Store, task: Task) -> bool:
 
 
 def _may_fail_over(store: Store, scenario: WhatIfScenario) -> bool:
-    """Return whether a lost node is still the primary of a volume that fails over as soon as a task needs it."""
+    """Return True if a failover may still happen: a lost node is still the primary node of a volume whose policy is to
+    fail over to a replica.
+    """
     return any(
         volume.copies.rule.on_loss is FailoverPolicy.COPY and not scenario.lost.isdisjoint(volume.nodes)
         for volume in store.volumes.all()
@@ -287,7 +292,9 @@ def _build_task_outcome(store: Store, task: Task, start_time: Instant, origin: s
 def _find_failovers(
     store: Store, old_volumes: Iterable[Volume], scenario: WhatIfScenario, now: Instant
 ) -> Iterator[PredictedFailover]:
-    """Yield the volumes of lost nodes whose primary is now a node that had only a replica."""
+    """Yield the predicted failovers: the volumes whose primary has moved from a lost node to a node that held only a
+    replica.
+    """
     for volume in old_volumes:
         after = store.volumes.get_by_name(volume.name)
         if after is not None and len(volume.nodes) == 1 and volume.nodes[0] in scenario.lost:

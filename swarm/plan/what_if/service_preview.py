@@ -38,14 +38,16 @@ from swarm.plan.what_if.simulated_agents import SimulatedAgents
 PREVIEW_UPDATE_STEPS_MAX = 100
 """The maximum number of steps in a previewed rolling update. If there are more slots, the preview raises the parallelism."""
 SIMULATION_ROUNDS_MAX = 2_000
-"""The maximum number of rounds of placing tasks, updating their states and advancing time. Each update step takes about
-ten.
+"""The maximum number of simulation rounds. Each round places tasks, updates their states and advances time. One step of
+a rolling update takes about ten rounds.
 """
 ITEMS_PER_SLICE = 500
-"""The number of objects copied or slots compared per slice, which takes a few milliseconds."""
+"""The number of objects to copy, or slots to compare, before yielding to the event loop. That much work takes a few
+milliseconds.
+"""
 
 KEEP_VERB = "keep"
-"""The step verb for a task that does not change."""
+"""The action that a preview shows for a task that does not change."""
 
 
 @frozen

@@ -15,14 +15,14 @@ from swarm.plan.volumes.forecast import assume_node_reports
 from swarm.plan.what_if.dry_run import DryRun
 
 TASKS_PER_SLICE = 500
-"""The number of tasks advanced per slice, which takes a few milliseconds."""
+"""The number of tasks to advance before yielding to the event loop. That much work takes a few milliseconds."""
 
 
 class SimulatedAgents:
     """The simulated agents of all ready nodes. Job tasks start but never finish."""
 
     def __init__(self, dry_run: DryRun, tasks: Iterable[Task]) -> None:
-        """Create the agents. `tasks` may need advancing right away; other tasks are picked up when they change."""
+        """Create the simulated agents. `tasks` are the tasks to examine first; any other task is examined when it changes."""
         self._rehearsal = dry_run
         self._due = {task.id: None for task in tasks}
         dry_run.listener = self._handle_events

@@ -45,8 +45,8 @@ def _ioctl_address(probe: socket.socket, request_code: int, device: str) -> str:
 
 
 async def probe_gateways(network_number: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
-    """Return the nodes whose gateway on the network with this number replies to ARP, or None if this process cannot
-    send ARP requests.
+    """Send an ARP request to each node's gateway on the given network, and return the nodes that reply. Return None if
+    this process cannot send ARP requests.
     """
     device = format_bridge_name(network_number)
     own = get_ipv4_interface(device)

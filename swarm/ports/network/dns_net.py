@@ -31,8 +31,8 @@ TCP_CONNECTION_TIMEOUT_S = 30.0
 UPSTREAMS_MAX = 3
 """The maximum number of upstream resolvers, matching the C library's limit."""
 SEARCH_DOMAINS_MAX = 6
-"""The maximum number of search domains, matching the traditional C library limit. Each one costs an extra query for a
-name that does not exist.
+"""The maximum number of search domains, matching the traditional C library limit. When a name does not exist, each
+search domain costs an extra query.
 """
 RESOLV_CONF = Path("/etc/resolv.conf")
 SYSTEMD_RESOLV_CONF = Path("/run/systemd/resolve/resolv.conf")
@@ -121,7 +121,9 @@ class SystemDnsNet:
         return list(dict.fromkeys(servers))[:UPSTREAMS_MAX]
 
     def list_search_domains(self) -> Sequence[str]:
-        """Return the search domains, rereading resolv.conf on each call. As in the C library, the last line wins."""
+        """Return the search domains, rereading resolv.conf on each call. As in the C library, if several lines set the
+        search domains, the last line wins.
+        """
         lines = [words[1:] for words in _read_directives(self._resolv_conf) if words[0] in ("search", "domain")]
         return lines[-1][:SEARCH_DOMAINS_MAX] if lines else []
 
@@ -149,7 +151,7 @@ def _read_nameservers(file: Path) -> list[str]:
 
 
 def _read_directives(file: Path) -> list[list[str]]:
-    """Return the words of each line of the file that has more than one word."""
+    """Split each line of the file into words, and return the lines that have at least two words."""
     try:
         lines = file.read_text(errors="replace").splitlines()
     except OSError:

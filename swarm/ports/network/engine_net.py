@@ -12,7 +12,9 @@ from swarm.ports.network.tools import find_tool
 
 DEFAULT_ADDRESS = "unix:///var/run/docker.sock"
 PLUGIN_SOCKET_DIR = "/run/docker/plugins"
-"""The directory of the engine's plugin sockets, which is the same wherever the engine keeps its other files."""
+"""The directory that holds the Docker Engine's plugin sockets. The path is fixed, regardless of where the engine keeps
+its other files.
+"""
 _ENGINE_EXECUTABLES = ("dockerd", "podman")
 
 
@@ -43,8 +45,8 @@ def strip_own_docker_host(env: Mapping[str, str], own_sockets: Iterable[str]) ->
 
 
 def get_engine_group(env: Mapping[str, str]) -> str:
-    """Return the ID of the group that may use the engine's socket, or "" if only its owner may use it or this process
-    may not.
+    """Return the ID of the group that has access to the engine's socket. Return "" if only the socket's owner has
+    access, or if this process has no access.
     """
     try:
         path = urlsplit(get_engine_address(env)).path

@@ -10,7 +10,9 @@ from swarm.model.addresses.published_ports import PUBLISHED_FIRST
 from swarm.ports.entropy import SystemEntropy
 
 CANDIDATE_PORTS = range(10_000, PUBLISHED_FIRST)
-"""The candidate ports, above those that services commonly use and below those that a cluster publishes automatically."""
+"""The range from which free ports are picked. It lies above the ports that services commonly use, and below the ports
+that a cluster publishes automatically.
+"""
 CANDIDATE_PORTS_MIN = 1_000
 """The minimum number of candidate ports. With fewer, concurrent picks are likely to collide."""
 RESERVE_ATTEMPTS_MAX = 100
@@ -29,7 +31,8 @@ def exclude_ephemeral_ports(ephemeral_range: range, ports: range = CANDIDATE_POR
 
 
 def free_port(ports: range = CANDIDATE_PORTS) -> int:
-    """Reserve and return a loopback TCP port that no other call, in any process, gets until this process exits.
+    """Reserve a loopback TCP port and return it. Until this process exits, no other call in any process returns the
+    same port.
 
     A server can listen on the port at any time, including after a restart, as long as it sets SO_REUSEADDR, which most
     servers do.

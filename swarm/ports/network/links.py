@@ -43,8 +43,8 @@ match the network's containers.
 """
 _NFT_REQUIREMENTS_HINT = "nft 0.9.3 and Linux 5.4 or later are required, including the nftables kernel modules"
 ANY_MAC = "00:00:00:00:00:00"
-"""The MAC address of a VXLAN device's FDB entries for unknown destinations. Such frames are flooded to the host of each
-entry.
+"""The MAC address that a VXLAN device's forwarding database uses for unknown destinations. A frame with an unknown
+destination is flooded to every host that has an entry with this address.
 """
 _BRIDGE_NF_SYSCTLS = tuple(
     f"/proc/sys/net/bridge/bridge-nf-call-{tables}" for tables in ("iptables", "ip6tables", "arptables")
@@ -54,8 +54,8 @@ module is loaded.
 """
 _EFFECTIVE_CAPABILITIES_PATTERN = re.compile(rb"^CapEff:\s*([0-9a-f]+)$", re.MULTILINE)
 _REQUIRED_CAPABILITIES = 1 << 12 | 1 << 10
-"""CAP_NET_ADMIN to manage devices, and CAP_NET_BIND_SERVICE to listen on their addresses. Outside a container, root has
-both.
+"""The capabilities that this process needs: CAP_NET_ADMIN to manage devices, and CAP_NET_BIND_SERVICE to listen on
+their addresses. Outside a container, root has both.
 """
 
 
@@ -79,11 +79,13 @@ class FdbEntry:
 
 
 class NetworkDevices:
-    """The network devices of this process's network namespace, or of the namespace that the command `inside` enters."""
+    """The network devices of one network namespace. By default, this is the current process's namespace; the command
+    prefix `inside`, if given, enters a different namespace.
+    """
 
     def __init__(self, inside: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
-        """Select a network namespace. `open_socket` must create datagram sockets in the same namespace that `inside`
-        enters.
+        """Select a network namespace. `inside` is the command prefix that enters the namespace, and `open_socket` must
+        create datagram sockets in that same namespace.
         """
         self._inside = tuple(inside)
         self._open_socket = open_socket
@@ -104,7 +106,9 @@ class NetworkDevices:
         return effective is not None and int(effective[1], 16) & _REQUIRED_CAPABILITIES == _REQUIRED_CAPABILITIES
 
     def describe_unavailability(self, *tools: str) -> str:
-        """Return the reason why this process cannot make changes with these tools, or "" if it can."""
+        """Return the reason why this process cannot change the network configuration with the given command-line tools,
+        or "" if it can.
+        """
         return describe_missing_tools(tools) if self.has_capabilities() else NOT_ROOT_REASON
 
     async def is_in_other_namespace(self, address: str) -> bool:
@@ -150,7 +154,7 @@ class NetworkDevices:
         return await self._get_route_field(host, "dev")
 
     async def get_route_source(self, host: str) -> str:
-        """Return the source address that the host uses for this IP address, or "" if there is no route."""
+        """Return the source address of packets that this host sends to the IP address `host`, or "" if there is no route."""
         return await self._get_route_field(host, "prefsrc")
 
     async def _get_route_field(self, host: str, field: str) -> str:
@@ -177,10 +181,11 @@ class NetworkDevices:
         await self._run_network_tool("ip", "-6", "-force", "-batch", "-", stdin=lines, may_fail=True)
 
     async def add_tunnel(self, name: str, vni: int, port: int, mtu: int, host: str, source: str = "") -> None:
-        """Add a VXLAN device with this VNI and UDP port, for remote hosts in the same address family as `host` (IPv4 if
-        empty).
+        """Add a VXLAN device with the given VNI and UDP port.
 
-        Its packets use the source address `source`, or the source address of the route to each host if that is empty.
+        The device reaches remote hosts in the address family of `host`, or over IPv4 if `host` is empty. Its packets
+        are sent from the address `source`. If `source` is empty, they use the source address of the route to each
+        remote host.
         """
         towards = ("remote", host) if host else ()
         own = ("local", source) if source else ()
@@ -333,7 +338,9 @@ class NetworkDevices:
         )
 
     async def disable_bridge_filtering(self, bridge: str, addresses: str, addresses_ipv6: str = "") -> None:
-        """Undo `enable_bridge_filtering`, and also `add_ipv6_vips` if the IPv6 range is given. The bridge need not exist."""
+        """Undo `enable_bridge_filtering`. If `addresses_ipv6` is given, also undo `add_ipv6_vips`. The bridge does not
+        have to exist.
+        """
         await self._run_network_tool("ip", "route", "del", "local", addresses, "dev", bridge, may_fail=True)
         filtering = _build_filter_options("0", has_ipv6=bool(addresses_ipv6))
         await self._run_network_tool("ip", "link", "set", bridge, "type", "bridge", *filtering, may_fail=True)

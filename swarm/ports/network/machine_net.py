@@ -13,14 +13,16 @@ from swarm.ports.network.tools import translate_parse_errors
 from swarm.ports.storage.disk import read_bytes
 
 _EXTERNAL_ADDRESS = "192.0.2.1"
-"""An address reserved for documentation (RFC 5737). No host owns it, so looking up its route finds the outbound interface."""
+"""An address that is reserved for documentation (RFC 5737). No host owns this address, so a route lookup for it returns
+the host's outbound interface.
+"""
 _LOOPBACK = "127.0.0.1"
 _GLOBAL_SCOPE = b"00"
 """The scope value of a global address in /proc/net/if_inet6."""
 _INTERFACE_NAME_BYTES_MAX = 15
 _SIOCGIFADDR = 0x8915
-"""The Linux ioctl that returns an interface's IPv4 address. On other systems it fails, as it does for an interface
-without an address.
+"""The Linux ioctl that returns an interface's IPv4 address. The call fails if the interface has no address, and it
+fails in the same way on other operating systems.
 """
 
 
@@ -38,13 +40,15 @@ def has_ipv6() -> bool:
 
 
 def detect_outward_address(previous_address: str, peer_addresses: Sequence[str]) -> str:
-    """Return the IPv4 address at which other nodes most likely reach this host, or loopback if there is no other.
+    """Return the IPv4 address at which other nodes are most likely to reach this host, or the loopback address if the
+    host has no other.
 
-    `previous_address` is the previous result, initially empty. It is kept while the host still has that address, and
-    while there is no outbound route, for example before the network is up. Otherwise the result is the source address
-    of the route to the first of `peer_addresses` (host:port) that is not on this host, because on a multihomed host the
-    default route may not lead to the peers. The fallbacks are the source address of the default route, then the address
-    of the first interface.
+    `previous_address` is the result of the previous call, or empty on the first call. It is returned again if the host
+    still has that address, or if there is no outbound route (for example, before the network is up).
+
+    Otherwise, the result is the source address of the route to the first remote peer in `peer_addresses` (host:port).
+    That route is preferred because, on a multihomed host, the default route may not lead to the peers. The fallbacks
+    are the source address of the default route, and then the address of the first interface.
     """
     if previous_address in _iter_route_source(previous_address) and not is_loopback(previous_address):
         return previous_address
@@ -60,8 +64,8 @@ def is_loopback(host: str) -> bool:
 
 
 def _iter_route_source(host: str) -> Iterator[str]:
-    """Yield the source address for packets to `host`, if there is a route. Connecting a UDP socket sends nothing, and
-    names are not resolved.
+    """Yield the source address for packets to `host`, if there is a route. The address is found by connecting a UDP
+    socket, which sends no packets. Host names are not resolved.
     """
     try:
         socket.inet_pton(socket.AF_INET, host)
@@ -99,8 +103,8 @@ def host_uses_subnet(subnet: IPv4Network, ignored_device_prefix: str) -> bool:
 
 
 def _read_routes() -> Iterator[tuple[str, IPv4Network]]:
-    """Yield the device and destination of each route in the main table, except blocking routes such as those for our
-    tunnels.
+    """Yield the device and destination of each route in the main routing table. Routes that block traffic, such as the
+    ones installed for the cluster's tunnels, are skipped.
     """
     with translate_parse_errors("the kernel's list of routes"):
         for line in read_bytes("/proc/thread-self/net/route").decode().splitlines()[1:]:

@@ -32,7 +32,9 @@ _NFNETLINK_HEADER = struct.Struct("!BBH")
 _ATTRIBUTE_HEADER = struct.Struct("=HH")
 _NESTED, _TYPE = 0x8000, 0x3FFF
 _RECEIVE_BUFFER_BYTES = 1 << 18
-"""The receive buffer size. A dump sends at most 32 KiB at a time, but a rule change sends as many notifications as fit."""
+"""The size of the receive buffer. The kernel sends at most 32 KiB of a dump at a time, but after a rule change it sends
+as many notifications as the buffer holds.
+"""
 REPLY_TIMEOUT_S = 5.0
 """The timeout for the kernel's reply. The kernel replies synchronously, so a timeout indicates a bug here or in the kernel.
 """

@@ -1,6 +1,7 @@
 """Probes addresses with TCP connections and with ICMP echo requests of several sizes. Linux only.
 
-Echo requests need root, as do the devices between nodes that they are used to test.
+Sending echo requests requires root. They are used to test the network devices that connect nodes, and those devices
+require root as well.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ async def probe_tcp_port(host: str, port: int) -> str:
 
 
 async def probe_packet_sizes(addresses: Collection[str], sizes: Collection[int], echo_id: int) -> Mapping[str, int]:
-    """Return the largest packet size, including headers, to which each address replied, or 0 if it did not reply.
+    """Ping each address with packets of several sizes. For each address, return the largest size (including headers)
+    that got a reply, or 0 if no packet did.
 
     All sizes are sent at once, and resent to addresses that have not replied to the largest. The raw socket also
     receives the replies meant for other programs, so ours carry the 16-bit ICMP identifier `echo_id`. The result is

@@ -1,5 +1,5 @@
-"""Counts the rules and elements of nftables tables over netlink. A lower count than expected means that another program
-has removed some.
+"""Counts the rules and elements of nftables tables over netlink. If a count is lower than expected, another program has
+removed rules or elements.
 """
 
 from __future__ import annotations

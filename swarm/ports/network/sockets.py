@@ -1,4 +1,6 @@
-"""Checks whether anything is listening on an address before a client library is loaded for it, and opens datagram sockets."""
+"""Provides socket helpers that open datagram sockets and check whether a server is listening on an address. The check
+lets callers avoid loading a client library when there is no server.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ CONNECT_TIMEOUT_S = 2.0
 _PEER_CREDENTIALS = struct.Struct("3i")
 """The SO_PEERCRED structure: process, user and group ID (see unix(7))."""
 PERMISSION_DENIED_MESSAGE = "permission denied"
-"""The error text for a socket that may have a listener but that this user is not allowed to connect to."""
+"""The error text for a socket that this user is not allowed to connect to. A server may still be listening on the socket."""
 
 
 def open_datagram_socket(family: int, protocol: int) -> socket.socket:

@@ -30,7 +30,9 @@ class MeshTopology:
 
     @property
     def local_nodes(self) -> frozenset[NodeNumber]:
-        """The nodes on this host. One of them serves the mesh for all, and reaches their tasks directly."""
+        """The nodes that run on this host. One of these nodes serves the routing mesh for all of them, and reaches
+        their tasks directly.
+        """
         own = self.hosts.get(self.me)
         return frozenset([self.me, *(number for number, host in self.hosts.items() if host == own)])
 
@@ -41,8 +43,8 @@ class MeshTopology:
 
 
 class MeshOwnedByOtherNode(LinkError):
-    """Raised when another node on this host serves the routing mesh. The message is worded for the rare case in which
-    that node belongs to another cluster.
+    """Raised when another node on this host already serves the routing mesh. The error message assumes the rare case in
+    which the other node belongs to a different cluster.
     """
 
 
@@ -53,11 +55,15 @@ class DataPlane(Protocol):
     """
 
     problem: str
-    """The error of a persistent failure, or empty if there is none. Only the `mesh` actor sets it."""
+    """The error message of a persistent failure, or an empty string if there is none. Only the `mesh` actor sets this
+    attribute.
+    """
 
     @property
     def why_not(self) -> str:
-        """The reason why other nodes cannot reach tasks on this node, with a remedy, or empty if they can."""
+        """The reason why other nodes cannot reach the tasks on this node, including a suggested fix. Empty if the tasks
+        are reachable.
+        """
         ...
 
     async def check_support(self) -> None:
@@ -65,7 +71,9 @@ class DataPlane(Protocol):
         ...
 
     async def set_up(self, topology: MeshTopology, content: NftMapContent) -> None:
-        """Create whatever is missing, and set the maps to exactly these elements. Established connections are preserved."""
+        """Create any missing device, routes and tables, and set the nftables maps to exactly the elements in `content`.
+        Established connections are preserved.
+        """
         ...
 
     async def update_topology(self, topology: MeshTopology) -> None:
@@ -77,8 +85,8 @@ class DataPlane(Protocol):
         ...
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
-        """Reserve exactly these ports. Return the error for each port that another program is using; this node does not
-        serve those.
+        """Reserve exactly these ports. Return an error message for each port that another program is already using.
+        This node does not serve such ports.
         """
         ...
 
@@ -91,11 +99,11 @@ class DataPlane(Protocol):
         ...
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
-        """Delete the conntrack flows to these targets, so that their next packet reaches another task."""
+        """Delete the conntrack flows to these targets, so that the next packet of each flow is routed to another task."""
         ...
 
     async def wait_for_removal(self) -> None:
-        """Wait until the rules may have been removed by another program."""
+        """Wait until there is a sign that another program may have removed the mesh's nftables rules."""
         ...
 
     async def is_intact(self) -> bool:

@@ -82,7 +82,9 @@ _VALUE_PACKERS: Mapping[NftMap, _FieldPackers] = {
     NftMap.GATEWAYS: (_pack_mark,),
     NftMap.MEMBERS: (_pack_address,),
 }
-"""The encoders for maps that hold data values. All other maps hold verdicts or are sets."""
+"""The value encoders for the nftables maps whose values are data. Every other map either holds nftables verdicts or is
+a set, which has no values.
+"""
 
 
 async def change_elements(

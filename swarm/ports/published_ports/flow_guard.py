@@ -35,7 +35,9 @@ class FlowGuard:
         return self._owner is not None
 
     def open(self) -> None:
-        """Create the table unless this process already owns it. Raise `OSError` if the kernel is too old or rejects it."""
+        """Create the guard table, unless this process already owns it. Raise `OSError` if the kernel is too old or
+        rejects the table.
+        """
         if self._owner is not None:
             return
         with close_on_error(netlink.open_socket()) as link:  # closing also deletes what was created so far

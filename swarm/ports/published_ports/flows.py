@@ -18,7 +18,9 @@ _PROTOCOL_NUMBER, _SOURCE_PORT = 1, 2
 _STATUS, _STATUS_MASK = 3, 26
 _SEEN_REPLY_FLAG = 2
 _UNREPLIED_FILTER = pack_u32(_STATUS, 0) + pack_u32(_STATUS_MASK, _SEEN_REPLY_FLAG)
-"""The filter that makes the kernel list only unreplied flows. Kernels before 5.15 ignore it and list all flows."""
+"""The filter that makes the kernel list only flows that have not seen a reply. Kernels before 5.15 ignore the filter
+and list all flows.
+"""
 
 _ANY_UDP_PORT = b"any"
 """The placeholder for the port in a key that matches all UDP flows to an address."""
@@ -67,7 +69,9 @@ def _delete_matching_flows(family: int, keys: AbstractSet[tuple[bytes, bytes]]) 
 
 
 def _build_flow_keys(family: int, reply: bytes, *, is_answered: bool) -> set[tuple[bytes, bytes]]:
-    """Return the keys that match a flow. Its real destination is the source of its reply direction."""
+    """Return the lookup keys that match a conntrack flow. The keys use the source of the flow's reply direction,
+    because that is the flow's real destination after NAT.
+    """
     parts = parse_attributes(reply)
     address = parse_attributes(parts[_ADDRESSES]).get(_SOURCE_ATTRIBUTE_BY_FAMILY[socket.AddressFamily(family)], b"")
     protocol = parse_attributes(parts[_PROTOCOL])

@@ -23,7 +23,9 @@ _DROP_FOREIGN_RULE = 'meta iifkind != "bridge" ct state new ct status & dnat == 
 
 
 async def read_originally_disabled_settings() -> frozenset[str]:
-    """Return the settings that were off before the mesh enabled them. Call this before the device is removed or replaced."""
+    """Return the kernel settings that were off before the routing mesh enabled them. Call this before the mesh device
+    is removed or replaced.
+    """
     noted = await run_tool("nft", "list", "table", "ip", _SETTINGS_TABLE) if netlink.has_table(_SETTINGS_TABLE) else b""
     device = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
     aliases = device.alias.split() if device is not None else ()
@@ -53,11 +55,11 @@ async def enable_settings(originally_disabled: Collection[str]) -> None:
 
 
 async def restore_settings(originally_disabled: Collection[str]) -> None:
-    """Restore the settings to their original values.
+    """Restore the kernel settings to their original values.
 
-    Forwarding stays on, with its restriction, while any bridge exists, because containers or virtual machines may need
-    it. An engine that starts while forwarding is on does not enable it itself, and would not notice it being turned
-    off.
+    While any bridge exists, IP forwarding stays on, together with the rule that restricts it, because containers or
+    virtual machines may need forwarding. A Docker Engine that starts while forwarding is already on does not enable
+    forwarding itself, and would not notice if it were turned off.
     """
     has_bridges = any(device.kind == BRIDGE for device in (await NetworkDevices().list_devices()).values())
     stay = [name for name in originally_disabled if name == "forwarding" and has_bridges]

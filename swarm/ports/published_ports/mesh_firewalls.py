@@ -60,13 +60,15 @@ class MeshFirewalls:
         """The ports whose IPv6 packets are marked, or None if that is unknown."""
 
     async def admit(self, ports: AbstractSet[str]) -> None:
-        """Let clients reach these ports, each given as in `tcp . 80`. This is cheap if no firewall has changed."""
+        """Let clients reach these ports. Each port is written in nftables syntax, such as `tcp . 80`. The call is cheap
+        if no firewall has changed.
+        """
         await self._mark_ipv6_ports(ports if has_ipv6() else frozenset())
         if await self._iptables.admit(_FIREWALL_OPENINGS, _OWN_RULE_PATTERN):
             await self._update_docker_table(is_wanted=True)
 
     async def remove_rules(self) -> None:
-        """Remove all of our rules, including those of an earlier process."""
+        """Remove all firewall rules that the routing mesh has added, including rules added by an earlier daemon process."""
         await self._mark_ipv6_ports(frozenset())
         await self._update_docker_table(is_wanted=False)
         await self._iptables.admit({}, _OWN_RULE_PATTERN)

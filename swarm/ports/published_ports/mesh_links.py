@@ -30,8 +30,8 @@ from swarm.ports.network.tools import query_tool, run_tool, write_sysctl
 from swarm.ports.published_ports.data_plane import MeshTopology
 
 _RP_FILTER_LOOSE = "2"
-"""The loose mode of `rp_filter`. Client packets arrive from other nodes rather than through the device that leads to
-the client, and many hosts drop such packets by default.
+"""The `rp_filter` value for loose mode. The mesh needs loose mode because client packets arrive from other nodes, not
+through the device that leads back to the client. Many hosts drop such packets by default.
 """
 
 
@@ -71,8 +71,8 @@ async def ensure_device(topology: MeshTopology) -> None:
 
 
 async def set_peers(topology: MeshTopology) -> None:
-    """Install the routes to each peer's current address and the return routes through it, and remove those of all other
-    nodes.
+    """Install the routes to each peer's current address, and the routes for return traffic through each peer. Remove
+    the routes of nodes that are no longer peers.
     """
     present = await _list_rule_priorities()
     peers = _list_remote_nodes(topology)
@@ -155,8 +155,8 @@ async def remove_device() -> None:
 
 
 def _compute_macs(topology: MeshTopology) -> dict[NodeNumber, str]:
-    """Return each node's MAC address. Nodes on the same host share a device, and therefore the MAC of the
-    lowest-numbered one.
+    """Return each node's MAC address. Nodes on the same host share one device, so they all use the MAC address of the
+    node with the lowest number.
     """
     first: dict[str, NodeNumber] = {}
     numbers = sorted(filter(has_mesh_address, topology.hosts))
@@ -180,8 +180,8 @@ def _list_remote_nodes(topology: MeshTopology) -> dict[NodeNumber, str]:
 
 
 def _uses_ipv6(topology: MeshTopology) -> bool:
-    """Return True if peers are reached over IPv6. A VXLAN device supports only one address family, which is that of
-    this node.
+    """Return True if peers are reached over IPv6. A VXLAN device supports only one address family, so the family of
+    this node's own address is used.
     """
     return ":" in (topology.hosts.get(topology.me) or " ".join(topology.hosts.values()))
 

@@ -31,12 +31,14 @@ _UPDATE_LOCK = trio.Lock()
 
 
 class OtherFirewalls:
-    """One subsystem's iptables rules, in this process's network namespace or in the one that the command `inside` enters."""
+    """The iptables rules that one subsystem adds to the host's other firewalls. The rules are in this process's network
+    namespace, unless the command prefix `inside` enters a different namespace.
+    """
 
     def __init__(self, inside: Sequence[str] = ()) -> None:
         self._inside = tuple(inside)
         self._last_state: object = None
-        """The arguments of the last successful call, and the nftables generation before it."""
+        """The arguments of the last successful `admit` call, and the nftables generation ID from just before that call."""
         self._calls = 0
 
     async def admit(self, openings: FirewallOpenings, own_rule_pattern: str) -> bool:
@@ -72,7 +74,9 @@ class OtherFirewalls:
 
 
 def _list_iptables_variants(tool: str, *, has_legacy_rules: bool) -> list[str]:
-    """Return the variants of `iptables` or `ip6tables` to check. Some distributions have only one, with no suffix."""
+    """Return the names of the `iptables` or `ip6tables` variants (nft and legacy) to check. Some distributions ship
+    only one variant, whose name has no suffix.
+    """
     names = [name for name in (f"{tool}-nft", f"{tool}-legacy") if find_tool(f"{name}-save") is not None]
     if not names:
         return [tool] * (find_tool(f"{tool}-save") is not None)

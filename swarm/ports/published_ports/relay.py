@@ -1,4 +1,5 @@
-"""Forwards connections and datagrams from published ports in a separate process, where the host's nftables rules cannot.
+"""Forwards connections and datagrams from published ports in a separate process, for cases that the host's nftables
+rules cannot handle.
 
     python -m swarm.ports.published_ports.relay [ipv6]      # started by the daemon, through `relay_process.py`
 
@@ -34,7 +35,7 @@ CONTROL_FD = 3
 LISTEN_BACKLOG = 512
 COPY_BUFFER_BYTES = 1 << 18
 CONNECT_TIMEOUT_S = 1.0
-"""Seconds to wait for a task to accept a connection before trying the next one."""
+"""Seconds to wait for a task to accept a connection before trying the next task."""
 UDP_IDLE_TIMEOUT_S = 60.0
 """Seconds without traffic in either direction after which a UDP sender is no longer pinned to its task."""
 UDP_SENDERS_MAX = 1024
@@ -43,8 +44,8 @@ DATAGRAM_BYTES_MAX = 65_535
 
 
 class PortRelay:
-    """The userspace proxy for all published ports. Connections run in the `clients` nursery, so that they outlive their
-    port.
+    """The userspace proxy for all published ports. Connections run in the `clients` nursery, so that they stay open
+    after the relay stops serving their port.
     """
 
     def __init__(self, clients: trio.Nursery, *, is_ipv6_only: bool = False) -> None:
@@ -122,8 +123,8 @@ class PortRelay:
     async def _forward_datagrams(
         self, port_key: str, scope: trio.CancelScope, udp_socket: trio.socket.SocketType
     ) -> None:
-        """Forward a port's datagrams. Each sender gets its own socket to its task, so that replies can be matched to
-        senders.
+        """Forward a port's datagrams to tasks. A separate socket is used for each sender, so that a task's replies can
+        be returned to the right sender.
         """
         senders: dict[Address, UdpSession] = {}
         with scope, udp_socket:
@@ -177,7 +178,7 @@ class UdpSession:
 
 
 async def _splice(client: trio.SocketStream, server: trio.SocketStream) -> None:
-    """Copy data in both directions until both reach EOF. If one side breaks, close the other too."""
+    """Copy data in both directions until both streams reach EOF. If one connection breaks, close the other connection too."""
     async with server:
         try:
             async with trio.open_nursery() as nursery:

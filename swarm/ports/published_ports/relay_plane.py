@@ -1,5 +1,5 @@
-"""Implements the data plane for a node that may not change its host's rules: a userspace relay forwards clients to
-other nodes.
+"""Implements the data plane for a node that is not allowed to change its host's firewall rules. A userspace relay
+forwards client traffic to other nodes instead.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class RelayPlane:
         await self._relay.close()
 
     async def _update_relay(self) -> None:
-        """Send the current destinations to the relay. A port that cannot be bound does not hold up the others."""
+        """Send the current destinations to the relay. If a port cannot be bound, the remaining ports are still served."""
         async with self._update_lock:
             if self._topology is None:
                 return  # the mesh was torn down in the meantime

@@ -88,8 +88,8 @@ def _bind_port(protocol_port: ProtocolPort, reuse_address: bool) -> socket.socke
 
 
 def _has_name_server(protocol: str) -> bool:
-    """Return True if a program other than systemd's resolver or our container resolvers is listening on this host's
-    port 53.
+    """Return True if another DNS server is listening on this host's port 53. The systemd resolver and the cluster's own
+    DNS servers for containers are not counted.
     """
     names = [name for _, name in socket.if_nameindex() if name.startswith("swarm-")]
     own_addresses = {get_interface_address(name) for name in names}

@@ -50,8 +50,8 @@ SUPPORT_CHECK_TIMEOUT_S = 10.0
 CONNECT_TIMEOUT_S = 1.0
 """Seconds after which a task that has not accepted a connection is considered not ready."""
 CHECKS_PER_FULL_CHECK = 6
-"""The number of integrity checks between full checks. Only a full check verifies the routes, because that requires
-running commands.
+"""The number of integrity checks between full checks. Routes are verified only in a full check, because verifying them
+requires running external commands.
 """
 _RESERVED_PROTOCOLS = (PortProtocol.TCP, PortProtocol.UDP)
 _MESH_RULE_TABLE = RuleTable(
@@ -76,7 +76,7 @@ class SystemDataPlane:
         self._firewall_error = ""
         """The last error from updating the rules of other firewalls."""
         self._update_lock = trio.Lock()
-        """The lock that is held during changes and during checks, which must not see a partial change."""
+        """The lock that serializes changes and integrity checks, so that a check never sees a half-applied change."""
         self._guard = FlowGuard()
         self._reservations = HostPortReservations()
         self._reserved: frozenset[ProtocolPort] = frozenset()
@@ -242,8 +242,8 @@ class SystemDataPlane:
         self._firewall_error = problem
 
     async def _relay_ipv6(self) -> None:
-        """Forward IPv6 clients to this node's own IPv4 ports, since tasks have only IPv4. A program that already has
-        the IPv6 port keeps it.
+        """Forward IPv6 clients to this node's own IPv4 ports, since tasks have only IPv4 addresses. An IPv6 port that
+        another program already uses is skipped.
         """
         places = self._reserved if has_ipv6() else frozenset[ProtocolPort]()
         await self._relay.set_destinations({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in places})

@@ -1,4 +1,6 @@
-"""The default locations of a node's files, as plain strings, for commands that import almost nothing."""
+"""Provides the default locations of a node's files. The paths are plain strings, so that commands can use this module
+with almost no imports.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,9 @@ import os
 ROOT_STATE_PATH = "/var/lib/swarm"
 SOCKET_NAME = "swarm.sock"
 CONTEXT_SCHEME = "context:"
-"""The prefix that replaces a socket path to select a remote cluster: `context:NAME` refers to a login on this machine."""
+"""The prefix that selects a remote cluster in place of a socket path. `context:NAME` refers to a cluster login that is
+saved on this machine.
+"""
 LOCAL_CONTEXT = "local"
 """The name of the context for the local daemon."""
 CURRENT_CONTEXT_FILE = "current"
@@ -20,8 +24,8 @@ def default_state_path() -> str:
     """Return the default state directory: /var/lib/swarm for root, otherwise `swarm` in the XDG state directory
     (~/.local/state).
 
-    A UID without an account, as in many containers, has no home directory. The state directory then cannot be created,
-    and the error asks for another one.
+    A UID without an account, which is common in containers, has no home directory. The default state directory then
+    cannot be created, and the resulting error asks the user to specify a different directory.
     """
     if os.geteuid() == 0:
         return ROOT_STATE_PATH
@@ -39,8 +43,8 @@ def get_contexts_path() -> str:
 
 
 def get_current_context() -> str:
-    """Return the context that commands use: SWARM_CONTEXT, or else the one selected by `swarm context use`, or else
-    `LOCAL_CONTEXT`.
+    """Return the name of the context that commands use. SWARM_CONTEXT takes precedence, followed by the context
+    selected with `swarm context use`. The default is `LOCAL_CONTEXT`.
     """
     if named := os.environ.get("SWARM_CONTEXT"):
         return named

@@ -33,7 +33,9 @@ class DirectoryStack:
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.fspath(root)
         self._levels: list[int | os.stat_result] = [os.open(root, _PATH_ONLY_FLAG | os.O_DIRECTORY)]
-        """The descriptor of each level, or its identity if the descriptor is closed. The last level is always open."""
+        """The open descriptor of each directory level, or the level's `stat` result if its descriptor has been closed.
+        The innermost level is always open.
+        """
         self.names: list[str] = []
         """The components of the current position, relative to the root."""
 
@@ -46,11 +48,13 @@ class DirectoryStack:
 
     @property
     def path(self) -> str:
-        """A short path to the current position, for functions that take no descriptor."""
+        """A short path to the current directory of the traversal, for functions that do not accept a file descriptor."""
         return f"/proc/self/fd/{self.descriptor}"
 
     def enter(self, name: str, flags: int = _DIRECTORY_FLAGS) -> None:
-        """Descend to an entry. With the default flags, raises `NotADirectoryError` for a symbolic link."""
+        """Descend into the directory entry `name`. With the default flags, raise `NotADirectoryError` if the entry is a
+        symbolic link.
+        """
         self._levels.append(os.open(name, flags, dir_fd=self.descriptor))
         self.names.append(name)
         # The parent stays open: the new level may be a file or lack search permission, so its `..` may be unusable.

@@ -86,9 +86,10 @@ def read_at(path: str, offset: int, size: int) -> bytes:
 
 
 def read_after_hole(path: str, offset: int, size: int) -> tuple[int, bytes]:
-    """Read like `read_at`, and return the offset of the file's first data along with the bytes.
+    """Read like `read_at`. Return the offset at which the file's data starts (after any leading hole), and the bytes
+    that were read.
 
-    Bytes before that offset may have been cleared by a hole punch in the meantime.
+    Any returned bytes before that offset may have been zeroed by a concurrent hole punch.
     """
     with open_descriptor(path, os.O_RDONLY) as descriptor:
         data = os.pread(descriptor, size, offset)
@@ -172,7 +173,9 @@ def stat_file(path: str) -> FileUsage | None:
 
 
 def get_file_identity(path: str) -> str:
-    """Return a string that is equal for two paths if they are the same file on the same host."""
+    """Return a string that identifies the file. Two paths give the same string if they refer to the same file on the
+    same host.
+    """
     found = os.stat(path)
     return f"{read_boot_id()}/{found.st_dev}/{found.st_ino}"
 

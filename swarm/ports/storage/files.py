@@ -1,4 +1,4 @@
-"""The small-files port: a node's few files, each written atomically and durable once `write` returns.
+"""Defines the port for a node's small files. Each file is written atomically, and is durable once `write` returns.
 
 It stores identity and settings, a few kilobytes per file. Calls block for a few milliseconds of disk I/O, and are only
 made at startup, on join and on renewal. The Raft log has its own port.

@@ -38,7 +38,7 @@ _NODE_ENTRY_NAMES = frozenset(
     }
 )
 _LOST_AND_FOUND = "lost+found"
-"""The directory that exists at the root of a new file system, and also at the root of the host's."""
+"""The name of the directory that a newly created file system has at its root. The host's root directory has one too."""
 
 
 def check_no_foreign_files(root: Path) -> None:

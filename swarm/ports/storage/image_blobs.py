@@ -18,15 +18,17 @@ from swarm.ports.storage import disk
 
 READ_CHUNK_BYTES = 256 * 1024
 RESERVED_DISK_BYTES = 64 * 1024 * 1024
-"""The disk space that is kept free, since the node's own log needs it too."""
+"""The number of bytes of disk space to keep free, because the node's own log also needs space."""
 UPLOAD_IDLE_TIMEOUT_S = 600.0
 """Seconds without data after which an upload is deleted."""
 UNKNOWN_SIZE_OR_DEPTH = -1
-"""The size or depth of a blob whose sender has not responded yet."""
+"""The placeholder for a blob's size or depth until the sender has reported the real value."""
 
 
 class BlobError(Exception):
-    """The blob is incomplete, and no transfer is completing it. The message explains why and is suitable for users."""
+    """Raised when a blob is incomplete and no transfer is in progress to complete it. The message gives the reason and
+    can be shown to users.
+    """
 
 
 class BlobDiskFull(BlobError):
@@ -42,8 +44,8 @@ class Blob:
         self.have = 0
         """The number of bytes received so far."""
         self.depth = UNKNOWN_SIZE_OR_DEPTH
-        """The number of nodes between this blob and a complete copy. A reader always has a greater depth, so nodes
-        cannot wait for each other in a cycle.
+        """The number of nodes between this blob and a complete copy of it. A node that reads the blob from here always
+        has a greater depth, so nodes cannot wait for each other in a cycle.
         """
         self.is_whole = False
         self.error: BlobError | None = None
@@ -58,8 +60,8 @@ class Blob:
         """The file descriptor for writing, or -1 if the file is not open."""
 
     def start_receiving(self, size: int, depth: int) -> None:
-        """Record the size and depth that the sender announced. A resumed blob keeps its original depth, which its
-        readers rely on.
+        """Record the size and depth that the sender announced. If an interrupted transfer is being resumed, the blob
+        keeps its original depth, because its readers rely on that value.
         """
         if self.size not in (UNKNOWN_SIZE_OR_DEPTH, size):
             raise BlobError(f"one node reports the blob's size as {size} bytes and another as {self.size}")
@@ -219,7 +221,9 @@ class BlobStore:
         return 0 if blob is None else blob.have
 
     def new(self, digest: str) -> Blob:
-        """Return a blob to write to. A blob that failed earlier, and whose readers have left, resumes where it stopped."""
+        """Return a blob to write to. If an earlier transfer of this blob failed and its readers are gone, writing
+        resumes where that transfer stopped.
+        """
         found = self._blobs.get(digest)
         if found is None:
             found = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)

@@ -34,34 +34,40 @@ class NodeFile:
     advertise: str = ""
     """The host:port at which other nodes reach this node."""
     advertise_found: bool = False
-    """Whether `advertise` was detected rather than set by the operator. If so, it is detected again whenever this node
-    starts as a manager, since addresses change.
+    """Whether `advertise` was detected automatically rather than set by the operator. A detected address is detected
+    again each time this node starts as a manager, because the host's address may have changed.
     """
     labels: dict[str, str] = field(factory=dict)
     executors: tuple[str, ...] = ()
-    """The names of the executors that the operator selected. Empty means all that work on this host."""
+    """The names of the executors that the operator selected. If empty, every executor that works on this host is used."""
     generic: tuple[str, ...] = ()
     """This host's user-defined resources, such as `gpu=2` or `gpu=UUID1`."""
     managers: tuple[str, ...] = ()
-    """The host:port of every manager in the most recent list."""
+    """The host:port of each manager, from the most recent manager list that this node has received."""
     former_managers: tuple[str, ...] = ()
-    """The host:port of each former manager, most recent first. They are tried if no current manager responds, since
-    they may be managers again.
+    """The host:port of each former manager, most recent first. These addresses are tried if no current manager
+    responds, because a former manager may have been promoted again.
     """
     raft_id: RaftId = RaftId(0)
     """The node's Raft ID, or 0 if it is not a Raft member."""
     joined_at: Instant = Instant(0.0)
     format: int = NODE_FILE_FORMAT
     data_path_port: int = 0
-    """The data path port that the operator gave when this node bootstrapped its cluster. It is stored so that the same
-    command can restart the node.
+    """The data path port that the operator specified when this node bootstrapped its cluster. The value is stored so
+    that the operator can restart the node with the original command line.
     """
     autolock: bool = False
-    """The autolock option given at bootstrap, stored so that the same command can restart the node."""
+    """The autolock option given at bootstrap. The value is stored so that the operator can restart the node with the
+    original command line.
+    """
     signers: tuple[str, ...] = ()
-    """The `--external-ca` URLs given at bootstrap, stored so that the same command can restart the node."""
+    """The `--external-ca` URLs given at bootstrap. They are stored so that the operator can restart the node with the
+    original command line.
+    """
     docker_socket: str = ""
-    """The socket path on which this node serves the Docker API. `none` disables it, and empty means the state directory."""
+    """The path of the socket on which this node serves the Docker API. `none` disables the API. If empty, the socket is
+    created in the state directory.
+    """
     docker_group: str = ""
     """The group whose members may also open the Docker API socket."""
     docker_mounts: str = ""
@@ -77,7 +83,7 @@ class NodeFile:
 
     @property
     def serves_containers(self) -> bool:
-        """Whether containers get this node's socket instead of the engine's."""
+        """Whether containers that mount the Docker socket get this node's Docker API socket instead of the engine's socket."""
         return self.docker_socket != DOCKER_SOCKET_DISABLED and self.docker_mounts != ENGINE_MOUNTS
 
 

@@ -13,7 +13,9 @@ LOG_NAME, NODE_FILE = "swarm.log", "node.json"
 LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"
 DOCKER_SOCKET_NAME = "docker.sock"
 CONTAINERS_SOCKET = "api/docker.sock"
-"""The path of the Docker API socket for containers, which mount its directory."""
+"""The path of the Docker API socket that is provided to containers. Containers mount the directory that contains the
+socket.
+"""
 SOCKETS, MOUNTS = "csi", "volumes"
 """The directories for CSI plugin sockets and for CSI volume mounts."""
 DOCKER_SOCKET_DISABLED = "none"

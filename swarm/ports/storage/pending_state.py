@@ -18,7 +18,9 @@ NONCE_RANDOM_BYTES = 16
 
 @frozen
 class PendingJoin:
-    """The key and nonce of a join that has had no reply yet. Reusing them on a retry avoids creating a second node."""
+    """The key and nonce of a join request that has not been answered yet. A retry reuses them, so that the cluster does
+    not register the node twice.
+    """
 
     key_pem: bytes = field(repr=False)
     nonce: str = field(default="", repr=False)
@@ -47,7 +49,9 @@ def decode_join(data: bytes) -> PendingJoin | None:
 
 @frozen
 class BootstrapData:
-    """The initial data that the first leader of a new cluster commits to the store. Afterward only the store has it."""
+    """The initial data that the first leader of a new cluster commits to the store. After the commit, the data is kept
+    only in the store.
+    """
 
     root_certificate: bytes
     root_key: bytes = field(repr=False)

@@ -50,7 +50,9 @@ class Sealer:
         self._counter = 0
         self._cipher = _derive_cipher(data_key, salt)
         self._ciphers = {salt: self._cipher}
-        """The ciphers by salt, one for each earlier opening of the store that still has records."""
+        """The ciphers, keyed by salt. Each opening of the store uses a new salt, so there is a cipher for each earlier
+        opening whose records still exist.
+        """
 
     def seal(self, plaintext: bytes, location: bytes) -> bytes:
         """Encrypt a record so that it can be decrypted only for the same `location`."""
@@ -84,7 +86,9 @@ class Sealer:
         return Sealer(data_key, salt, [key for key in self._data_keys if key != data_key])
 
     def _get_candidate_ciphers(self, salt: bytes) -> Iterable[AESGCM]:
-        """Return the cipher that is known to work for this salt, or else one candidate per key."""
+        """Return the ciphers to try for this salt: the cipher that is already known to work, or otherwise a candidate
+        cipher for each data key.
+        """
         known = self._ciphers.get(salt)
         return [known] if known is not None else (_derive_cipher(key, salt) for key in self._data_keys)
 

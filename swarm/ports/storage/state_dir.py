@@ -60,8 +60,8 @@ SOCKET_PATH_BYTES_MAX = 107
 _DIRS_CREATED_AFTER_NODE_FILE = ("raft", "agent", "tasks")
 """The directories that are only created once `node.json` exists."""
 _ERASE_ORDER = (NODE_FILE, DATA_KEY_FILE, "raft", LEFT_RAFT_FILE, "tasks", "agent", "api", "images", "pki")
-"""The entries to erase, in order; the marker is removed last. `node.json` goes first so that the node is not started at
-the next boot.
+"""The files and directories to delete when the state directory is erased, in order. The `leaving` marker is removed
+after all of them. `node.json` is deleted first, so that the node is not started at the next boot.
 """
 
 
@@ -79,8 +79,8 @@ class StateDir:
         return self._files.root
 
     def path(self, name: str) -> Path:
-        """Return the path of `raft`, `agent`, `tasks`, `swarm.sock` or `swarm.log`. The caller creates a directory,
-        with mode 0700.
+        """Return the path of `raft`, `agent`, `tasks`, `swarm.sock` or `swarm.log`. If the path names a directory, the
+        caller must create that directory with mode 0700.
         """
         return self._files.root / name
 
@@ -122,8 +122,8 @@ class StateDir:
             )
 
     def require_new(self) -> None:
-        """Raise PRECONDITION if a node ran here but its `node.json` is missing. Bootstrapping or joining would
-        overwrite its key.
+        """Raise PRECONDITION if the directory holds a node's state but no `node.json`. Bootstrapping or joining a
+        cluster would then overwrite that node's key.
         """
         if self.node() is None and not set(_DIRS_CREATED_AFTER_NODE_FILE).isdisjoint(self._files.list_names()):
             raise self._make_corruption_error(
@@ -131,8 +131,8 @@ class StateDir:
             )
 
     def has_raft_directory(self) -> bool:
-        """Return True if a Raft log exists or was about to be created, in which case the node may hold entries that it
-        acknowledged.
+        """Return True if the `raft` directory exists, meaning that a Raft log exists or was about to be created. The
+        node may then hold entries that it has acknowledged.
         """
         return "raft" in self._files.list_names()
 
@@ -153,7 +153,7 @@ class StateDir:
         self._write_node(node)
 
     def save_raft_id(self, raft_id: RaftId) -> None:
-        """Record next to the Raft log which member it belongs to. This is skipped if the disk is full.
+        """Store the Raft ID of the log's owner in a file next to the Raft log. Do nothing if the disk is full.
 
         The record takes precedence over `node.json`, since a stale copy of that file would otherwise make the node
         discard its log.
@@ -208,8 +208,8 @@ class StateDir:
         self._files.write(IDENTITY_FILE, encode_identity(credentials.certificate_pem, credentials.key_pem))
 
     def load_tunnel_keys(self) -> tuple[TunnelKeyPair, ...]:
-        """Load this node's tunnel keys, oldest first. Return no keys if the file is missing or corrupt, since new ones
-        work just as well.
+        """Load this node's tunnel keys, oldest first. Return an empty tuple if the file is missing or corrupt, because
+        the node can simply generate new keys.
         """
         data = self._files.read(TUNNEL_FILE)
         try:
@@ -254,8 +254,8 @@ class StateDir:
         self._files.write(BOOTSTRAP_FILE, encode_bootstrap(bootstrap))
 
     def load_bootstrap(self) -> BootstrapData | None:
-        """Load the data that the first leader must still commit to the store. Return None once that is done, and on
-        nodes that joined.
+        """Load the bootstrap data that the first leader has yet to commit to the store. Return None if the data has
+        been committed, or if this node joined an existing cluster.
         """
         data = self._files.read(BOOTSTRAP_FILE)
         if data is None:
@@ -291,7 +291,7 @@ class StateDir:
         return self._save_data_keys((entropy.bytes(DATA_KEY_BYTES), *self.ensure_data_keys(entropy)))[0]
 
     def retire_data_keys(self, entropy: Entropy) -> None:
-        """Delete all data keys except the newest, which must by now encrypt the whole log."""
+        """Delete all data keys except the newest. The whole log must already be encrypted with the newest key."""
         self._save_data_keys(self.ensure_data_keys(entropy)[:1])
 
     def erase_raft(self) -> None:

@@ -33,8 +33,9 @@ from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, 
 HEADER_BYTES_MAX = 1 << 20
 """The maximum size of one member's extended headers, which `tarfile` reads into memory."""
 COPIED_LINK_MTIME = 347_155_262
-"""The modification time that marks unpacked symbolic links, which cannot have extended attributes. It is an even second
-in 1981, so that file systems can store it exactly.
+"""The modification time that marks a symbolic link as unpacked from an archive. A timestamp is used because symbolic
+links cannot have extended attributes. The value is an even-numbered second in 1981, so that file systems can store it
+exactly.
 """
 _SYMLINKS_FOLLOWED_MAX = 40
 """The maximum number of symbolic links that Linux follows in one path."""
@@ -43,7 +44,9 @@ _PathComponents = tuple[str, ...]
 
 
 def add_to_archive(archive: tarfile.TarFile, path: str, name: str) -> None:
-    """Add a file or a directory tree to an archive under `name`. A path beyond PATH_MAX raises an `OSError` that names it."""
+    """Add a file or a directory tree to an archive under `name`. If a path is longer than PATH_MAX, raise an `OSError`
+    that includes the path.
+    """
     pending = [(path, name)]
     while pending:
         path, name = pending.pop()
@@ -133,7 +136,9 @@ def _refuse_copied_links(directory: str) -> None:
 
 
 def _refuse_link_to_directory(target_dir: str, name: str, destination: str) -> None:
-    """Raise `TarError` if the target itself would become a link to a directory, which the next copy would have to reject."""
+    """Raise `TarError` if the copy's target would itself become a symbolic link to a directory. A later copy to that
+    target would have to be rejected.
+    """
     if os.path.isdir(os.path.join(target_dir, destination)):
         raise tarfile.TarError(
             f"{name} would become a symbolic link to {shorten_path(destination)!r}, a directory on this machine; "
@@ -159,7 +164,9 @@ class _ArchiveExtraction:
         self._stack.close()
 
     def add_directory(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
-        """Create a directory, or keep the existing one. It replaces a link or a special file, but not a regular file."""
+        """Create a directory, unless it already exists. A link or special file at that path is replaced, but a regular
+        file is not.
+        """
         if parts:
             self._enter_directory(parts[:-1])
             name, parent = parts[-1], self._stack.descriptor
@@ -206,7 +213,9 @@ class _ArchiveExtraction:
             os.close(source)
 
     def finish(self) -> None:
-        """Set the metadata of directories, children first: a parent's mode may forbid access to them."""
+        """Set the metadata of the unpacked directories. Children are handled before their parents, because a parent's
+        mode may forbid access to its children.
+        """
         for path, member in sorted(self._directories.items(), reverse=True):
             self._enter_directory(_split_path(path))
             with self._stack.annotate_errors(), _translate_member_errors(member):
@@ -235,8 +244,8 @@ class _ArchiveExtraction:
 
     @contextmanager
     def _replace_atomically(self, parts: _PathComponents) -> Iterator[tuple[str, int]]:
-        """Yield an unused name and its directory's descriptor. The entry that the block creates there is then renamed
-        to `parts`.
+        """Yield an unused temporary name and the descriptor of its parent directory. The `with` block creates an entry
+        under that name, and the entry is then renamed to the path `parts`.
         """
         if not parts:
             raise tarfile.TarError("the archive would replace the target directory with a file")
@@ -271,7 +280,9 @@ def _copy_bytes(archive: tarfile.TarFile, target: IO[bytes], size: int) -> None:
 
 
 def _set_metadata(descriptor: int, member: tarfile.TarInfo) -> None:
-    """Set the owner (as root), the mode without setuid and setgid, and the time. File systems may not support all of them."""
+    """Set a file's owner (only when running as root), mode and modification time. The setuid and setgid bits are
+    dropped. A file system may not support all of these attributes.
+    """
     if os.geteuid() == 0:
         with suppress(OSError):
             os.fchown(descriptor, member.uid, member.gid)

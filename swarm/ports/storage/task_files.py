@@ -35,7 +35,9 @@ log = logging.getLogger("swarm.task_files")
 
 DIRECTORY_MODE, FILE_MODE = 0o700, 0o600
 PARENT_DIRECTORY_MODE = 0o711
-"""The mode of the directories above a task's own. A task that runs as another user must be able to traverse them."""
+"""The mode of the parent directories of a task's own directory. A task that runs as another user must be able to
+traverse these directories.
+"""
 STAGING_SUFFIX = ".new"
 """The suffix of a task directory that is still being written."""
 MOUNTINFO_PATH = Path("/proc/self/mountinfo")
@@ -57,12 +59,14 @@ class TaskFiles(Protocol):
         ...
 
     async def are_placed(self, directory: str) -> bool:
-        """Return True if a task's files have been written, in which case all of them have."""
+        """Return True if the task's files have been written. The files are written atomically, so either all of them
+        exist or none do.
+        """
         ...
 
     async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
-        """Write a task's files, keyed by relative path and accessible only to this user. Writes all or none; raises
-        `TaskFilesFailed`.
+        """Write a task's files, which `files` maps from relative path to content. Only this user can access them.
+        Either all files are written, or none are and `TaskFilesFailed` is raised.
         """
         ...
 
@@ -76,7 +80,8 @@ class TaskFiles(Protocol):
 
 
 class DiskTaskFiles:
-    """Stores task files under the first usable one of `roots`. Roots that were used earlier are searched too.
+    """Stores task files under the first usable directory in `roots`. The other roots are searched too, because they may
+    have been used earlier.
 
     Every root except the last is used only if it is memory-backed.
     """
@@ -88,7 +93,7 @@ class DiskTaskFiles:
         self._node_id = node_id
         self._in_memory = in_memory or is_memory_backed
         self._root: Path | None = None
-        """The root for new tasks' files."""
+        """The root directory under which the files of new tasks are stored."""
         self._lock = trio.Lock()
 
     def directory(self, task_id: TaskId) -> str:
@@ -113,7 +118,9 @@ class DiskTaskFiles:
         await self._run_in_thread(lambda: self._remove_task_files(task_id))
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """Return the tasks that have files in any root, including incomplete ones."""
+        """Return the IDs of the tasks that have files under any root directory, including tasks whose files are only
+        partly written.
+        """
         return await self._run_in_thread(
             lambda: frozenset(
                 TaskId(it.name.removesuffix(STAGING_SUFFIX))

@@ -64,7 +64,9 @@ class TaskStore(Protocol):
         ...
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
-        """Record `tasks` and delete `removed`, in one batch. A status of None keeps the recorded status."""
+        """Record `tasks` and delete the tasks in `removed`, in one batch. If a task's status is None, its previously
+        recorded status is kept.
+        """
         ...
 
     async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
@@ -93,8 +95,8 @@ class SqliteTaskStore:
         self._lock = trio.Lock()
 
     async def open(self) -> list[StoredTask]:
-        """Open the file and return all recorded tasks. A corrupt file is quarantined and replaced with one that holds
-        what could be read.
+        """Open the file and return all recorded tasks. A corrupt file is quarantined, and replaced with a new file that
+        holds the records that could still be read.
         """
         return await self._run_in_thread(self._open)
 
@@ -140,8 +142,8 @@ class SqliteTaskStore:
             return function()
 
     def _open(self) -> list[StoredTask]:
-        """Open the file and read the tasks. SQLite only detects corruption in the pages that it reads, so all pages are
-        checked.
+        """Open the file and read the tasks. All pages are checked explicitly, because SQLite detects corruption only in
+        the pages that it reads.
         """
         self._close()
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

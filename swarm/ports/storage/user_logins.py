@@ -1,5 +1,5 @@
-"""Stores a user's cluster logins on this machine. Each has a directory with a key, a certificate and the managers'
-addresses.
+"""Stores a user's cluster logins on this machine. Each login has its own directory, which holds a key, a certificate
+and the managers' addresses.
 
 They are in `swarm/clusters` under the XDG configuration directory, readable only by their owner. The CLI calls them
 contexts.
@@ -39,8 +39,8 @@ class UserLogin:
     """The name of the user who logged in."""
     cluster_id: str
     managers: tuple[str, ...]
-    """The managers' host:port addresses. The one given at login comes first, since the others may not be reachable from
-    this machine.
+    """The managers' host:port addresses. The address that the user gave at login comes first, because the remaining
+    addresses may not be reachable from this machine.
     """
     renew_at: float
     """The time at which to renew the certificate, in seconds since the Unix epoch."""

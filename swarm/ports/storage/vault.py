@@ -36,24 +36,26 @@ class AutolockState:
     """The content of `lock.json`."""
 
     generation: int = 0
-    """The number of changes to the cluster's autolock setting or key. A manager only applies a later generation, since
-    its copy of the store may lag behind its disk after a crash.
+    """The number of times that the cluster's autolock setting or unlock key has changed. A manager applies a change
+    only if it has a higher generation, because after a crash its copy of the store may be older than its lock file.
     """
     is_locked: bool = False
     keys: bytes = field(default=b"", repr=False)
-    """The file keys, newest first, sealed with the unlock key if `is_locked`. Without a lock, keys remain only until
-    the last file has been decrypted.
+    """The keys that encrypt the secret files, newest first. If `is_locked` is true, they are themselves encrypted with
+    the unlock key. Once autolock is disabled, the keys are kept only until the last file has been decrypted.
     """
     is_settled: bool = True
-    """Whether every secret file has been rewritten in the form that this state requires."""
+    """Whether every secret file has been rewritten, encrypted or in plaintext, to match this autolock state."""
     data_key_generation: int = 0
-    """The generation for which the data key was last rotated."""
+    """The autolock generation for which the data key was last rotated."""
     certificate_generation: int = 0
-    """The generation for which the node's certificate and key were last replaced."""
+    """The autolock generation for which the node's certificate and key were last replaced."""
 
 
 class Vault:
-    """A `ports.storage.files.Files` that seals secret files. Reading a sealed file fails until `open` has succeeded."""
+    """An implementation of `ports.storage.files.Files` that encrypts secret files. Reading an encrypted file fails
+    until `open` has succeeded.
+    """
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -124,10 +126,10 @@ class Vault:
         return True
 
     def apply_lock(self, generation: int, unlock_key: bytes, entropy: Entropy) -> None:
-        """Switch to this unlock key, or disable the lock if the key is empty.
+        """Switch to this unlock key, or disable autolock if the key is empty.
 
-        The change is durable on return; `rewrite_files` then rewrites the files. Does nothing unless `generation` is later
-        than the current one.
+        The change is durable on return. Call `rewrite_files` afterward to rewrite the secret files. Does nothing unless
+        `generation` is higher than the current generation.
         """
         if generation <= self.lock.generation:
             return
@@ -143,7 +145,7 @@ class Vault:
             self._set_file_keys(keys, entropy.bytes(SALT_BYTES))
 
     def rewrite_files(self) -> Iterator[None]:
-        """Rewrite every secret file in the form that the lock state requires, then discard the old file keys.
+        """Encrypt or decrypt every secret file to match the current autolock state, then discard the old file keys.
 
         Yields after each write so that the caller can let other tasks run.
         """
@@ -161,28 +163,30 @@ class Vault:
 
     @property
     def needs_new_data_key(self) -> bool:
-        """Whether the data key predates the current lock and must be rotated."""
+        """Whether the data key was created before the latest autolock change, and so must be rotated."""
         return self.lock.is_locked and self.lock.data_key_generation < self.lock.generation
 
     def mark_data_key_rotated(self) -> None:
-        """Record that the data key has been rotated for the current lock."""
+        """Record that the data key has been rotated since the latest autolock change."""
         self._save_lock(evolve(self.lock, data_key_generation=self.lock.generation), self._keys, self._wrapper)
 
     @property
     def needs_new_certificate(self) -> bool:
-        """Whether the key of the node's certificate may predate the current lock."""
+        """Whether the private key of the node's certificate may have been created before the latest autolock change."""
         return self.lock.is_locked and self.lock.certificate_generation < self.lock.generation
 
     def mark_certificate_replaced(self, generation: int) -> None:
-        """Record that the only valid certificates are those whose keys were first written at or after this lock generation."""
+        """Record that the node's certificate and key have been replaced for this autolock generation. No certificate
+        whose key was written before that generation is still valid.
+        """
         self._save_lock(evolve(self.lock, certificate_generation=generation), self._keys, self._wrapper)
 
     def reset_generation(self) -> None:
-        """Reset the generation so that any lock is accepted next, because this manager's copy of the store is being
-        deleted.
+        """Reset the autolock generation, so that the next autolock state is accepted whatever its generation. Call this
+        when the manager's copy of the store is being deleted.
 
-        The current key keeps working until then. A forced new cluster may have a lower generation than the managers
-        that it left behind.
+        The current unlock key keeps working until the next state is applied. The reset is needed because a forced new
+        cluster may have a lower generation than the managers that it left behind.
         """
         if self.lock.generation and not self.needs_key:
             self._save_lock(
@@ -192,9 +196,9 @@ class Vault:
             )
 
     def remove_lock(self) -> None:
-        """Remove the lock and decrypt all files, as needed on a node that is not a manager.
+        """Disable autolock and decrypt all files. This is required on a node that is not a manager.
 
-        If the node crashes partway and becomes a manager again, it accepts any lock generation.
+        If the node crashes partway through and then becomes a manager again, it accepts any autolock generation.
         """
         if self._files.read(LOCK_FILE) is not None:
             self._save_lock(AutolockState(is_settled=False), self._keys, None)

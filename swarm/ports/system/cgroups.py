@@ -35,8 +35,8 @@ have limits may not contain processes.
 """
 SYSTEMD_SERVICE_SUFFIX = ".service"
 EVACUATION_ATTEMPTS_MAX = 5
-"""The maximum number of attempts to move all processes into `NODE_CGROUP_NAME`. Processes that start during a move stay
-behind.
+"""The maximum number of attempts to move all processes into `NODE_CGROUP_NAME`. Several attempts may be needed, because
+processes that start during an attempt stay in the old cgroup.
 """
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
@@ -54,13 +54,13 @@ class CgroupLimits:
     memory_bytes: int = 0
     pids: int = 0
     swap_bytes: int | None = None
-    """The swap allowed in addition to `memory_bytes`. None means the same amount again, as in Docker. Without a memory
-    limit, swap is unlimited.
+    """The number of bytes of swap allowed in addition to `memory_bytes`. None allows as much swap as memory, as in
+    Docker. Without a memory limit, swap is unlimited.
     """
 
     @property
     def effective_swap_bytes(self) -> int:
-        """The number of bytes of swap that accompany the memory limit."""
+        """The number of bytes of swap that the task may use in addition to its memory limit."""
         return self.memory_bytes if self.swap_bytes is None else self.swap_bytes
 
     @property
@@ -75,9 +75,9 @@ class CgroupHierarchy:
 
     version: int
     controllers: frozenset[str]
-    """The hierarchy's controllers, for v1 only. In v2 they are listed in files."""
+    """The controllers of a cgroup v1 hierarchy. This is not used for cgroup v2, which lists its controllers in files."""
     groups: tuple[str, ...]
-    """The cgroup directories from the highest visible one down to this process's own."""
+    """The cgroup directories from the highest visible ancestor down to this process's own cgroup."""
     is_whole: bool
     """Whether the first directory in `groups` is the root of the hierarchy."""
 
@@ -258,8 +258,8 @@ def was_oom_killed(group: TaskCgroups) -> bool:
 
 
 def kill_task_processes(group: TaskCgroups) -> bool:
-    """Kill all processes in the tracked cgroup at once. Return False if there is none or the kernel cannot do that
-    (before 5.14).
+    """Kill all processes in the task's tracked cgroup at once. Return False if the task has no such cgroup, or if the
+    kernel is older than 5.14 and does not support this.
     """
     path = f"{group.tracked}/cgroup.kill"
     if not group.tracked or not disk.is_file(path):
@@ -281,8 +281,8 @@ def remove_task_cgroups(group: TaskCgroups) -> bool:
 def enable_subtree_controllers(directory: str, controllers: Iterable[str]) -> None:
     """Enable controllers for the children of a v2 cgroup. Raises `OSError` if that is not possible.
 
-    Unless the cgroup is the root of the hierarchy, it must then not contain processes, so they are moved to a child
-    cgroup.
+    Only the root cgroup may have both processes and controllers for its children. The processes of any other cgroup are
+    therefore moved to a child cgroup.
     """
     enable = " ".join(f"+{controller}" for controller in controllers).encode()
     for steps in range(EVACUATION_ATTEMPTS_MAX + 1):
@@ -322,7 +322,9 @@ def _create_task_directory(cgroup_parent: CgroupParent, name: str, controllers: 
 
 
 def _evacuate_processes(directory: str) -> None:
-    """Move this cgroup's processes, which are the node and its tasks without limits, to a child cgroup."""
+    """Move all processes in this cgroup to a child cgroup. These processes are the node itself and any of its tasks
+    that have no limits.
+    """
     disk.make_directory(f"{directory}/{NODE_CGROUP_NAME}", 0o755)
     for pid in disk.read_bytes(f"{directory}/cgroup.procs").split():
         try:

@@ -21,7 +21,9 @@ from swarm.ports.system.kernel_tables import (
 )
 
 FSYNC_SAMPLES = 5
-"""The number of test flushes. It is small so as not to delay the Raft log, which is on the same disk."""
+"""The number of test writes used to measure fsync latency. The number is small so that the test does not delay the Raft
+log, which is on the same disk.
+"""
 FSYNC_SAMPLE_BYTES = 4096
 FSYNC_TEST_FILE = "doctor.try"
 

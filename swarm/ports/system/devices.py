@@ -28,10 +28,10 @@ def find_devices() -> tuple[str, ...]:
 
 
 def find_gpus() -> tuple[str, ...]:
-    """Return this host's GPUs, by the names that an engine accepts. Blocks.
+    """Return the names of this host's GPUs, in a form that the container engine accepts. This call blocks.
 
-    These are `GPU-...` UUIDs from the NVIDIA driver, or else CDI names such as `nvidia.com/gpu=0`, or else the devices
-    in /dev/dri.
+    The first available kind of name is used: `GPU-...` UUIDs from the NVIDIA driver, then CDI names such as
+    `nvidia.com/gpu=0`, then the devices in /dev/dri.
     """
     return _query_nvidia_smi() or tuple(_find_cdi_gpus(CDI_DIRECTORIES)) or tuple(sorted(glob("/dev/dri/renderD*")))
 

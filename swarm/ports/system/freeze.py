@@ -11,7 +11,9 @@ from pathlib import Path
 FREEZE_DELAY_S = 0.3
 """Seconds to wait before freezing, so that the reply to the requester can still be sent."""
 FALLBACK_RESUME_S = 2.0
-"""Extra seconds after which a second process resumes the frozen ones, in case the first was killed."""
+"""Additional seconds after which a fallback process resumes the frozen processes, in case the process that froze them
+was killed.
+"""
 _FREEZE_SCRIPT = """
 (sleep "$2"; kill -CONT $3) 2>/dev/null &
 sleep "$0"; kill -STOP $3; sleep "$1"; kill -CONT $3

@@ -85,8 +85,8 @@ def seconds_since_boot() -> float:
 
 @frozen
 class TaskProcessMarkers:
-    """The markers that identify a task's processes. Any one of them is sufficient. Short strings are ignored, since
-    they could match other processes.
+    """The markers that identify a task's processes. A process belongs to the task if it matches any one marker. Markers
+    that are too short are ignored, since they could match unrelated processes.
     """
 
     group: str
@@ -94,7 +94,7 @@ class TaskProcessMarkers:
     variable: str = ""
     """An entry in the processes' environment."""
     badge: int = 0
-    """The process tag, which is the processes' soft limit on file locks."""
+    """A number that tags the task's processes. It is stored as their soft limit on file locks."""
 
 
 @define

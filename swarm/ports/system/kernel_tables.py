@@ -18,11 +18,13 @@ from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_DEVIC
 from swarm.plan.doctor.facts import KernelSetting, KernelTable, KernelTableName
 
 SPARE_INOTIFY_INSTANCES = 4
-"""The number of inotify instances to create and close as a test, since the kernel does not report how many a user has."""
+"""The number of inotify instances to create and close as a test of the remaining capacity. The kernel does not report
+how many instances a user already has.
+"""
 _IN_CLOEXEC = 0o2000000
 PORT_USAGE_SCAN_THRESHOLD = 0.5
-"""The connection count, as a fraction of the ephemeral port range, at which port usage starts to be measured. With
-fewer connections, ports cannot run out.
+"""The number of connections, as a fraction of the ephemeral port range, above which port usage is measured. With fewer
+connections, the host cannot run out of ports.
 """
 CONNECTIONS_BYTES_MAX = 16 << 20
 """The maximum number of bytes read from each connection list, enough for 100,000 connections."""
@@ -133,8 +135,8 @@ def list_joined_networks(root: Path = Path("/proc")) -> tuple[int, ...]:
 
 
 def find_wrong_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
-    """Return the sysctls that block traffic for overlay networks and published ports. The result is empty if the host
-    has no such devices.
+    """Return the sysctls whose current values block traffic for overlay networks and published ports. The result is
+    empty if the host has no network devices for either.
     """
     devices = [path.name for path in (root / "sys/net/ipv4/conf").glob("swarm*")]
     found = []

@@ -1,4 +1,4 @@
-"""Finds the user behind a local process, even after `sudo`."""
+"""Identifies the user who started a local process, even if the process runs under `sudo`."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ UNSET_LOGIN_UID = 2**32 - 1
 
 
 def get_login_name(pid: int, user_id: int) -> str:
-    """Return the name of the user who logged in to start the process or, failing that, of the user it runs as.
+    """Return the login name of the user who started the process. If that is unknown, return the name of the user that
+    the process runs as.
 
-    Return an empty string for root and for the user who runs this daemon. Names come only from /etc/passwd, because a
-    directory service might be slow; its users are shown by UID.
+    Return an empty string for root and for the user who runs this daemon. Names are looked up only in /etc/passwd,
+    because a directory service might be slow. Users from a directory service are shown by UID.
     """
     try:
         with open(f"/proc/{pid}/loginuid", encoding="ascii") as file:

@@ -11,15 +11,15 @@ from swarm.ports.system import cgroups
 
 _NANO_CPUS_PER_CORE = 1_000_000_000
 OPEN_FILES_MAX = 524_288
-"""The highest open file limit that is requested, equal to systemd's hard limit. It is enough for any node, and programs
-that loop over all possible descriptors stay fast.
+"""The highest open file limit that this process requests, equal to systemd's hard limit. The value is high enough for
+any node, but low enough that programs that loop over all possible descriptors stay fast.
 """
 
 
 @frozen
 class HostInfo:
-    """A description of this host. The CPUs and memory are what this process may use, which is less in a container or a
-    unit with limits.
+    """A description of this host. The CPU and memory values are the amounts that this process may use. In a container
+    or a systemd unit with limits, they are lower than the host's totals.
     """
 
     architecture: str
@@ -47,8 +47,8 @@ def get_architecture() -> str:
 
 
 def raise_open_files_limit() -> int:
-    """Raise this process's open file limit as far as possible. Return the previous limit, for child processes, or 0 if
-    it did not change.
+    """Raise this process's open file limit as far as possible. Return the previous limit so that it can be restored for
+    child processes, or 0 if the limit did not change.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES_MAX)

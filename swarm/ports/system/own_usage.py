@@ -14,8 +14,8 @@ _CLOCK_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _BOOT_TIME_PATTERN = re.compile(r"^btime (\d+)$", re.MULTILINE)
 _STARTED, _PAGES = 19, 1
-"""The field positions of the start time in /proc/self/stat, after the program name, and of the resident pages in
-/proc/self/statm.
+"""Two field positions: the start time in /proc/self/stat (counted from the field after the program name), and the
+number of resident pages in /proc/self/statm.
 """
 
 

@@ -13,8 +13,8 @@ from swarm.ports.system.cgroups import CgroupHierarchy
 
 RESERVED_PIDS_FRACTION = 0.1
 RESERVED_PIDS_MAX = 500
-"""The cap on the PIDs reserved for the node, its health checks and a login. Below the cap, a tenth of the limit is
-reserved.
+"""The maximum number of PIDs reserved for the node, its health checks and an operator's login shell. The reserve is a
+tenth of the PID limit, up to this maximum.
 """
 
 

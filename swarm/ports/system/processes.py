@@ -28,8 +28,8 @@ field 3).
 """
 _STAT_FLAGS_FIELD = 6
 _KERNEL_THREAD_FLAG = 0x00200000
-"""The `PF_KTHREAD` flag. A session ID of 0 does not identify kernel threads, since processes that entered this PID
-namespace from outside have it too.
+"""The `PF_KTHREAD` flag, which identifies kernel threads. Checking for a session ID of 0 is not enough, because
+processes that entered this PID namespace from outside also have session ID 0.
 """
 _RLIMIT_LOCKS = 10
 """The value of `RLIMIT_LOCKS`, which Python does not define."""
@@ -294,8 +294,8 @@ def parse_signal(name: str) -> int:
 
 
 def list_catchable_signals() -> tuple[int, ...]:
-    """Return the signals that a supervising shell must survive: all except the uncatchable ones and those that concern
-    its children.
+    """Return the signals that a supervising shell must survive. These are all signals except the ones that cannot be
+    caught and the ones that concern the shell's child processes.
     """
     never = {
         signal.SIGKILL,
@@ -324,8 +324,8 @@ def _open_pidfd(process: ProcessId) -> int | None:
 
 
 def _list_inheritable_fds() -> list[int]:
-    """Return the inherited descriptors that a child would inherit in turn. Descriptors that this process opens are all
-    close-on-exec.
+    """Return the file descriptors that a child process would inherit. These can only be descriptors that this process
+    itself inherited, because it opens all of its own descriptors as close-on-exec.
     """
     found: list[int] = []
     for name in os.listdir(f"{_PROC_DIR}/self/fd"):

@@ -48,16 +48,16 @@ class ProcessSession:
     leader: ProcessId
     _input: trio.lowlevel.FdStream | None
     _outputs: tuple[trio.lowlevel.FdStream, ...]
-    """The program's stdout and stderr, or just its terminal."""
+    """The streams from which the program's output is read: its stdout and stderr pipes, or its pseudo-terminal."""
     _terminal: int = -1
-    """The program's end of the pseudo-terminal. It is kept open until the program exits, since a terminal that no
-    process holds cannot be read.
+    """The descriptor of the program's end of the pseudo-terminal. It is kept open until the program exits, because
+    reading from a terminal fails once no process has that end open.
     """
     _is_lent: bool = False
 
     def hand_over_terminal(self, offer: Callable[[int], bool]) -> bool:
-        """Offer the terminal's descriptor to another reader. If it is accepted, return True and stop reading the output
-        here.
+        """Offer the terminal's descriptor to another reader by calling `offer`. If the reader accepts the descriptor,
+        stop reading the program's output and return True.
         """
         self._is_lent = self._terminal >= 0 and offer(self._outputs[0].fileno())
         return self._is_lent
@@ -101,7 +101,9 @@ class ProcessSession:
                 await self._input.send_all(data)
 
     async def close_input(self) -> None:
-        """Close the program's input. Does nothing for a terminal, where programs read Ctrl-D instead."""
+        """Close the program's input. Do nothing if the program runs on a terminal, where Ctrl-D signals the end of
+        input instead.
+        """
         if self._input is not None and self._terminal < 0:
             await self._input.aclose()
 

@@ -21,12 +21,16 @@ _CPU_USAGE_FILES = (
     ("cpu.stat", re.compile(rb"^usage_usec (\d+)", re.MULTILINE), 1e6),
     ("cpuacct.usage", re.compile(rb"(\d+)"), 1e9),
 )
-"""The CPU usage file, the pattern of its value and its units per second, for cgroup v2 and v1."""
+"""The cgroup files that report CPU usage, for cgroup v2 and v1. Each entry has the file name, a pattern that extracts
+the value, and the number of units per second.
+"""
 _MEMORY_USAGE_FILES = (
     ("memory.current", rb"^inactive_file (\d+)"),
     ("memory.usage_in_bytes", rb"^total_inactive_file (\d+)"),
 )
-"""The memory usage file and the pattern of the `memory.stat` line for the inactive page cache, for cgroup v2 and v1."""
+"""The cgroup files that report memory usage, for cgroup v2 and v1. Each entry has the file name, and a pattern that
+finds the inactive page cache in `memory.stat`.
+"""
 
 
 def read_cpu_s(groups: TaskCgroups, task_processes: Iterable[ProcessId]) -> float:

@@ -1,1 +1,3 @@
-"""Access to the data of volumes on this node: scans, copies, the files beside a volume, and CSI plugins."""
+"""Provides access to the volume data on this node: scanning and copying volumes, the metadata files stored next to
+them, and CSI plugins.
+"""

@@ -1,5 +1,5 @@
-"""Stages the data of a volume that is moving to this node next to the volume's directory, and swaps it in once it is
-complete.
+"""Stages the data of a volume that is moving to this node. The data is written next to the volume's directory, and
+replaces that directory once the transfer is complete.
 
     _data.swarm-incoming  -->  _data  -->  _data.swarm-replaced
 
@@ -22,7 +22,9 @@ from swarm.ports.volumes.tree_files import find_unused_path, resolve_root
 
 
 def create_staging_directory(data: Path) -> Path:
-    """Create an empty staging directory for the incoming data. Raises `TreeCopyError` if it would be unable to replace `data`."""
+    """Create an empty staging directory for the incoming data. Raise `TreeCopyError` if the staging directory could not
+    later replace the directory `data`.
+    """
     procedures.clean_up_move(*open_folder_storage(data))
     real = resolve_root(data)
     if _is_mount_point(real):
@@ -35,9 +37,10 @@ def create_staging_directory(data: Path) -> Path:
 
 
 def put_in_place(data: Path) -> None:
-    """Swap in the complete data without writing a marker. This is `volume_procedures.install_moved_data` without its checks.
+    """Replace the volume's data with the fully received data, without writing a marker. This does the same as
+    `procedures.install_moved_data`, but skips its checks.
 
-    This function is a released interface that file system test tools call.
+    This function is a public interface that file system test tools call.
     """
     procedures.swap_in_move(*open_folder_storage(data))
 
@@ -45,8 +48,8 @@ def put_in_place(data: Path) -> None:
 def _is_mount_point(folder: Path) -> bool:
     """Return True if `folder` is a mount point, including a bind mount from the same disk, which `os.path.ismount` misses.
 
-    The kernel compares the mounts of a rename before it looks up the name, so renaming a nonexistent file reveals the
-    boundary.
+    The test tries to rename a nonexistent file. The kernel rejects a rename across mounts before it looks up the file
+    name, so the error shows whether `folder` is on a different mount.
     """
     try:
         os.rename(find_unused_path(folder / "nothing"), find_unused_path(folder))

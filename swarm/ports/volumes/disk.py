@@ -49,12 +49,12 @@ class ListedVolume:
 
     name: str
     data: Path | None
-    """The mounted path; None if the volume has a driver or options."""
+    """The directory that containers mount, or None if the volume has a driver or options."""
     is_anonymous: bool = False
 
 
 class VolumeEngine(Protocol):
-    """The blocking volume calls to the Docker Engine. They raise `VolumeError`."""
+    """The interface for volume operations on the Docker Engine. All methods block and may raise `VolumeError`."""
 
     def list_volumes(self) -> list[ListedVolume]:
         """Return all of the engine's volumes."""
@@ -104,7 +104,9 @@ class FolderEngine:
 
 
 def open_folder_storage(data: Path) -> tuple[DiskVolumeStorage, str]:
-    """Return a storage that needs no engine, and the name in it of the volume with this mounted path."""
+    """Return a volume storage that works without a Docker Engine, and the name under which it knows the volume whose
+    data directory is `data`.
+    """
     return DiskVolumeStorage(FolderEngine(data.parent.parent)), data.parent.name
 
 

@@ -25,7 +25,7 @@ MOUNTINFO_PATH = Path("/proc/self/mountinfo")
 NON_COMPRESSING_FS_TYPES = frozenset({"ext2", "ext3", "ext4", "xfs", "tmpfs"})
 """The file systems that store data uncompressed. Others may fit more data than their free space suggests."""
 FILES_PER_KEEPALIVE = 1000
-"""The number of files that the sender counts between keepalives to the receiver."""
+"""The number of files that the sender scans between two keepalive messages to the receiver."""
 _ST_BLOCKS_UNIT_BYTES = 512
 """The unit of `st_blocks`."""
 _READ_CHUNK_BYTES = 32 * BLOCK_BYTES
@@ -47,8 +47,9 @@ class ReceiverSpace:
 
 
 def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
-    """Return the receiver's available space, or None if its file system cannot predict what fits. Unusable contents are
-    deleted first, as the next pass would do.
+    """Return the disk space available to the receiver, or None if the file system's free space does not predict how
+    much data fits (for example, because of compression). If the receiver has no complete copy pass, its directory is
+    emptied first, as the next pass would do anyway.
     """
     if not _is_non_compressing(receiver.root):
         return None
@@ -71,8 +72,8 @@ def _is_non_compressing(folder: Path) -> bool:
 
 
 def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield the chunks of a copy pass, or a refusal if the data does not fit into `available_bytes`. File contents are
-    read for this check only if the files occupy more than that on the sender.
+    """Yield the chunks of a copy pass, or a refusal message if the data does not fit into `available_bytes`. The check
+    reads file contents only if the files occupy more than `available_bytes` on the sender.
     """
     taken_bytes = 0
     for count, found in enumerate(_walk_regular_files(root), 1):
@@ -86,7 +87,9 @@ def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> I
 
 
 def _exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, bool]:
-    """Return whether the tree has more than `limit_bytes` of nonzero data. Yields spaces as keepalives while reading."""
+    """Return True if the tree has more than `limit_bytes` of nonzero data. While reading, yield space characters as
+    keepalives.
+    """
     data_bytes = read_bytes = 0
     with closing(_walk_regular_files(root)) as files:
         for found in files:

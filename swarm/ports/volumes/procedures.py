@@ -70,17 +70,21 @@ def get_marker_name(directory: str) -> str:
 
 @define
 class ScanCache:
-    """The results of walking directories, by volume and directory. Each is valid for as long as its stamp is unchanged.
+    """A cache of directory scan results, keyed by volume and directory. Each result is valid until its stamp changes.
 
-    Scans in several threads may share it.
+    Scans in several threads may share one cache.
     """
 
     measurements: dict[tuple[str, str], tuple[object, DirectoryMeasurement]] = field(factory=dict)
     writes: dict[str, tuple[int, bool]] = field(factory=dict)
-    """The time of each volume's `_replaceable` note, and whether `_data` was modified after that time."""
+    """For each volume, the time of its `_replaceable` note (a metadata file), and whether `_data` was modified after
+    that time.
+    """
 
     def invalidate_unmodified(self, volumes: Collection[str] | None = None) -> None:
-        """Make the next scan check again for writes to data that an earlier release has left behind."""
+        """Drop the cached results that say a volume was not modified. The next scan then checks again for writes to
+        data that an earlier release left behind.
+        """
         for volume, (_, is_written) in list(self.writes.items()):
             if not is_written and (volumes is None or volume in volumes):
                 self.writes.pop(volume, None)
@@ -94,12 +98,14 @@ def scan(
     *,
     is_quick: bool = False,
 ) -> tuple[VolumeDirectory, ...]:
-    """Return the directories of `volumes`, or of all named volumes, in a stable order. Changes nothing.
+    """Return the directories of `volumes`, or of all named volumes, in a stable order. The scan does not modify anything.
 
-    The directories of the volumes in `volumes_to_measure` are measured. With a cache, so are all other directories except PRIMARY
-    and UNMARKED ones, each only once per marker. `is_quick` leaves out the measurements that the cache does not have.
+    Directory sizes are always measured for the volumes in `volumes_to_measure`. If a cache is given, all other
+    directories are measured too, once per marker, unless they are PRIMARY or UNMARKED. With `is_quick`, measurements
+    that are not in the cache are skipped.
 
-    A scan of all volumes reports a volume that fails as UNREADABLE, so that one volume does not block the others.
+    When all volumes are scanned, a volume that cannot be read is reported as UNREADABLE, so that it does not block the
+    scan of the remaining volumes.
     """
     found: list[VolumeDirectory] = []
     listed = sorted(storage.list_volumes(), key=lambda one: one.name)
@@ -174,15 +180,17 @@ def start_final_pass(storage: VolumeStorage, volume: str) -> None:
 
 
 def finish_final_pass(storage: VolumeStorage, volume: str) -> None:
-    """On the source node, allow a later move to replace the volume's data, unless the data is modified again. A marker
-    on the data overrides this permission.
+    """On the source node of a move, allow a later move to replace the volume's data, provided that the data is not
+    modified again. If the data has a marker, the marker takes precedence over this permission.
     """
     with suppress(OSError):
         allow_replacement(storage, volume)
 
 
 def allow_replacement(storage: VolumeStorage, volume: str, transfer_token: str = "") -> None:
-    """Let any move, or only the one with this transfer token, replace unmarked data until it is modified."""
+    """Allow a volume move to replace the volume's unmarked data, as long as the data is not modified. If
+    `transfer_token` is given, only the move with that token is allowed to do so.
+    """
     _VolumeFolder(storage, volume).delete_all(_INSTALLED_SNAPSHOT_PREFIX)
     storage.write_note(volume, REPLACEABLE_NOTE, transfer_token)
 
@@ -190,8 +198,8 @@ def allow_replacement(storage: VolumeStorage, volume: str, transfer_token: str =
 def check_move_target(
     storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, transfer_token: str
 ) -> None:
-    """Raise `VolumeError` early for a move that `install_moved_data` would refuse, so that its service is not stopped
-    needlessly.
+    """Raise `VolumeError` if `install_moved_data` would reject this move. Checking in advance avoids stopping the
+    service for a move that would fail.
     """
     folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
@@ -202,7 +210,9 @@ def check_move_target(
 def install_moved_data(
     storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, transfer_token: str, date: str
 ) -> None:
-    """Make `INCOMING`, which must be complete and flushed, the mounted path. `generation` is that of the source."""
+    """Replace the volume's data directory with the `INCOMING` directory, which must be complete and flushed.
+    `generation` is the generation of the volume on the source node.
+    """
     folder, marker = (
         _require_volume_folder(storage, volume),
         VolumeMarker(DirectoryRole.INCOMING, generation, successor),
@@ -220,7 +230,7 @@ def install_moved_data(
 
 
 def swap_in_move(storage: VolumeStorage, volume: str) -> None:
-    """Make `INCOMING` the mounted path, unmarked and without any check."""
+    """Replace the volume's data directory with the `INCOMING` directory, without running any checks or writing a marker."""
     _VolumeFolder(storage, volume).swap_in_move(None)
 
 
@@ -276,7 +286,9 @@ def finish_replica(
     snapshot_at: Instant = NEVER,
     keeps_generations: bool = True,
 ) -> None:
-    """Make the complete `PARTIAL_REPLICA` a replica of the source's `generation`, then rotate the older ones."""
+    """Turn the fully received `PARTIAL_REPLICA` directory into a replica of the source's `generation`, then rotate the
+    older replicas.
+    """
     folder = _require_volume_folder(storage, volume)
     # The name promises a complete replica, and nothing has synced the hard links to the previous one.
     storage.flush(volume)
@@ -300,7 +312,9 @@ def finish_replica(
 def free_replica_space(
     storage: VolumeStorage, volume: str, generation: Generation | None, *, base: str, keeps_generations: bool = True
 ) -> bool:
-    """Delete now the replicas that `finish_replica` would delete. Return whether there were any."""
+    """Free disk space by deleting the old replicas that `finish_replica` would delete later. Return True if any were
+    deleted.
+    """
     folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
         rotation = rules.plan_replica_rotation(
@@ -323,8 +337,8 @@ def list_replicas(storage: VolumeStorage, volume: str) -> list[VolumeMarker]:
 def install_replicas(
     storage: VolumeStorage, volumes: Sequence[str], snapshot: str, date: str, successors: Sequence[str] = ()
 ) -> None:
-    """Make the replicas of one snapshot the mounted paths of their volumes, marked INCOMING. Nothing changes if any of
-    them is refused.
+    """Replace each volume's data directory with its replica of `snapshot`, and mark the directory INCOMING. All volumes
+    are checked first, and nothing changes if any volume fails the check.
     """
     pending: list[tuple[_VolumeFolder, str]] = []
     for volume, successor in zip(volumes, successors or [""] * len(volumes), strict=True):
@@ -341,7 +355,8 @@ def install_replicas(
 
 
 def quarantine_volume(storage: VolumeStorage, volume: str, name: str, token: str = "") -> str:
-    """Move the mounted path to a new volume named `name` or `name-N`, if its generation has `token`.
+    """Move the volume's data to a new volume named `name` or `name-N`, provided that the data's generation has the
+    token `token`.
 
     Return the name of the volume that now has the data, or an empty string if there was no data.
     """
@@ -372,7 +387,9 @@ def promote(
     labels: Mapping[str, str],
     date: str,
 ) -> None:
-    """Make a directory the primary of `generation`, which the store must have committed."""
+    """Make one of the volume's directories the primary directory of `generation`. The generation must already be
+    committed to the store.
+    """
     directories = scan(storage, volumes=[volume])
     if any(rules.is_same_or_newer(one.marker.generation, generation.token) for one in directories):
         return
@@ -408,7 +425,9 @@ def promote(
 
 
 def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is_forced: bool = False) -> None:
-    """Delete one directory of a volume, if its generation has `token`. Succeeds if the directory is gone."""
+    """Delete one directory of a volume, provided that the directory's generation has the token `token`. Succeed if the
+    directory no longer exists.
+    """
     chosen = next((one for one in scan(storage, volumes=[volume]) if one.location == location), None)
     if chosen is None:
         return
@@ -447,8 +466,8 @@ def _require_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder
 
 
 def _has_marked_data(storage: VolumeStorage, volume: EngineVolume) -> bool:
-    """Return whether the volume's `_data` has a marker. A service may refer by name to a volume that the engine created
-    as anonymous.
+    """Return True if the volume's `_data` directory has a marker. Even an anonymous volume can have a marker, because a
+    service may refer to it by its generated name.
     """
     return storage.read_note(volume.name, get_marker_name(DATA)) is not None
 
@@ -487,7 +506,9 @@ class _VolumeFolder:
         return rules.decode_marker(note.text) if note is not None and self.has(name) else None
 
     def read_replica(self, name: str) -> StoredMarker:
-        """Return a replica's marker, or the equivalent for one of an earlier release."""
+        """Return a replica's marker. If an earlier release wrote the replica without a marker, build a marker from the
+        directory's name.
+        """
         stored = self.read_marker(name) or StoredMarker(VolumeMarker(DirectoryRole.REPLICA))
         marker = evolve(stored.marker, role=DirectoryRole.REPLICA, snapshot=name.removeprefix(REPLICA_PREFIX))
         return evolve(stored, marker=marker)
@@ -526,7 +547,9 @@ class _VolumeFolder:
         return stored.origin or (named if stored.is_protected and not stored.token else "")
 
     def _is_replaceable(self, cache: ScanCache | None = None, transfer_token: str = "") -> bool:
-        """Return whether a note lets a move replace `_data`, and nothing was written since."""
+        """Return True if a note (a metadata file) allows a volume move to replace `_data`, and `_data` has not been
+        modified since the note was written.
+        """
         note = self._storage.read_note(self.volume, REPLACEABLE_NOTE)
         if note is None or note.text not in ("", transfer_token):
             return False
@@ -540,7 +563,7 @@ class _VolumeFolder:
     def measure(
         self, directory: VolumeDirectory, cache: ScanCache | None, *, is_requested: bool, is_quick: bool
     ) -> VolumeDirectory:
-        """Return the directory with its size and last write time, if `scan` needs them."""
+        """Return the directory record with its size and last write time filled in, if `scan` needs those values."""
         name, known = _get_directory_name(directory), {} if cache is None else cache.measurements
         is_live = directory.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNMARKED)
         if not is_requested and (cache is None or is_live):
@@ -566,7 +589,7 @@ class _VolumeFolder:
             raise VolumeInUse(f"volume {self.volume} is still used by {', '.join(consumers)}")
 
     def explain_need_for_force(self) -> str:
-        """Return why deleting `_data` must be forced, or an empty string if it need not be."""
+        """Return the reason why `_data` can be deleted only with force, or an empty string if force is not needed."""
         directory = self._scan_data(None)
         if directory.marker.role is DirectoryRole.PRIMARY:
             return "is a primary"
@@ -581,7 +604,9 @@ class _VolumeFolder:
             self._storage.write_note(self.volume, get_marker_name(name), rules.encode_marker(stored))
 
     def mark_data(self, stored: StoredMarker) -> None:
-        """Mark `_data` in place, and delete the notes that described its former role."""
+        """Write a marker for the existing `_data` directory, and delete the notes (metadata files) that described the
+        directory's former role.
+        """
         self.write_marker(DATA, stored)
         self._delete_notes()
 
@@ -648,15 +673,17 @@ class _VolumeFolder:
             self._storage.remove_volume(self.volume)
 
     def _delete_replaced_data(self) -> None:
-        """Delete the data that an earlier move has replaced. Otherwise `repair` would restore it in place of a `_data`
-        that is about to be removed.
+        """Delete the old data that an earlier volume move replaced. If that data were kept, `repair` would restore it
+        once the current `_data` is removed.
         """
         if self.has(REPLACED):
             self.write_marker(REPLACED, None)
             self._storage.delete(self.volume, REPLACED)
 
     def _move_unshared(self, name: str, target: _VolumeFolder, stored: StoredMarker | None) -> None:
-        """Make a directory the `_data` of `target`. A write there must not reach a replica through a hard link."""
+        """Move a directory so that it becomes the `_data` of `target`. A replica that has hard links to other
+        directories is copied first, so that later writes to `_data` cannot modify another replica.
+        """
         if not name.startswith(REPLICA_PREFIX) or not self._storage.shares_files(self.volume, name):
             self.move(name, target, DATA, stored)
             return
@@ -724,7 +751,9 @@ class _VolumeFolder:
         return decision
 
     def resolve_displacement(self, decision: DisplacedDataAction) -> DisplacedDataAction:
-        """Turn DELETE_IF_UNCHANGED into DELETE or SET_ASIDE. This walks `_data`."""
+        """Resolve a DELETE_IF_UNCHANGED decision: return SET_ASIDE if `_data` was modified after its marker was
+        written, and DELETE otherwise. The check scans all of `_data`. Any other decision is returned unchanged.
+        """
         if decision is not DisplacedDataAction.DELETE_IF_UNCHANGED:
             return decision
         return DisplacedDataAction.SET_ASIDE if self._is_written_after_marker() else DisplacedDataAction.DELETE
@@ -777,7 +806,9 @@ class _VolumeFolder:
         return True
 
     def install_replica(self, snapshot: str, successor: str, date: str) -> None:
-        """Make a replica the mounted path. If it already is, only update its successor."""
+        """Replace the volume's data directory with a replica. If the replica is already installed, only update the
+        successor in its marker.
+        """
         if self._is_replica_in_place(snapshot):
             stored = self.read_marker(DATA) or StoredMarker(VolumeMarker(DirectoryRole.INCOMING, snapshot=snapshot))
             if successor and stored.marker.successor != successor:
@@ -799,7 +830,9 @@ class _VolumeFolder:
         self._move_replica_to_data(snapshot, stored if successor else None)
 
     def promote_fresh(self, primary: StoredMarker, date: str, *, adopts: bool) -> None:
-        """Make an empty directory the primary or, if `adopts` is set, the existing unmarked data."""
+        """Make an empty directory the volume's primary directory. If `adopts` is true and the volume has unmarked data,
+        make that data the primary directory instead.
+        """
         self.repair()
         directory = self._scan_data(None)
         if adopts and directory.marker.role is DirectoryRole.PRIMARY:

@@ -31,7 +31,9 @@ _ORIGIN_NOTE = "_origin"
 re-created volume gets a new id.
 """
 _SOURCE_NOTE = "_source"
-"""The name of the note that records the host that the last replica came from, and the volume's origin id there."""
+"""The name of the note (metadata file) that records which host the last replica came from, and the volume's origin ID
+on that host.
+"""
 
 
 class PauseTooLong(TreeCopyError):
@@ -50,7 +52,7 @@ class ReplicationRoundParameters:
 
 
 def allow_path_replacement(data: Path, transfer_token: str = "") -> None:
-    """Apply `procedures.allow_replacement` to the volume with this mounted path."""
+    """Call `procedures.allow_replacement` for the volume whose data directory is `data`."""
     procedures.allow_replacement(*open_folder_storage(data), transfer_token)
 
 
@@ -68,8 +70,8 @@ def ensure_origin_id(data: Path, new_id: str) -> str:
 
 
 def has_replica_of_other_origin(data: Path, host: str, origin: str) -> bool:
-    """Return whether a local replica came from an earlier volume of this name on `host`, rather than from the one with
-    this origin id.
+    """Return True if a local replica came from an earlier volume of the same name on `host`, rather than from the
+    volume whose origin ID is `origin`.
     """
     mark = data.with_name(_SOURCE_NOTE)
     if not mark.exists() or not any(data.parent.glob(f"{REPLICA_PREFIX}*")):
@@ -79,7 +81,9 @@ def has_replica_of_other_origin(data: Path, host: str, origin: str) -> bool:
 
 
 def create_partial_replica(data: Path, base: str) -> tuple[Path, bool]:
-    """Create the directory for the next replica. Return it, and whether it starts with the content of the replica `base`."""
+    """Create the directory for the next replica. Return the directory, and a flag that is True if it was prefilled with
+    the content of the replica `base`.
+    """
     if data.name != DATA:
         raise TreeCopyError(f"the engine uses an unsupported volume layout: {data}")
     part, last = data.with_name(PARTIAL_REPLICA), data.with_name(REPLICA_PREFIX + base)
@@ -100,7 +104,8 @@ def commit_replica(
     round: ReplicationRoundParameters = ReplicationRoundParameters(),
     storage: VolumeStorage | None = None,
 ) -> None:
-    """Record where the complete replica came from, then flush it, give it its final name, and rotate the older ones.
+    """Finish a fully received replica: record its source, flush it to disk, give it its final name, and rotate the
+    older replicas.
 
     Quarantining older replicas requires a `storage` that is connected to the engine.
     """
@@ -142,8 +147,8 @@ class HeldSnapshot:
 
 
 def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: float) -> list[HeldSnapshot]:
-    """Capture the changes in these directories since their last passes. They must not be modified until this function
-    returns.
+    """Capture the changes in each sender's directory since its last copy pass. The directories must not be modified
+    until this function returns.
 
     Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` after
     `limit_s` seconds.

@@ -36,7 +36,7 @@ REPLICA_PREFIX = "_copy-"
 
 
 class VolumeError(TreeCopyError):
-    """An operation on a volume was refused, or the engine failed. The text is for the operator."""
+    """Raised when an operation on a volume is refused or the Docker Engine fails. The message is written for the operator."""
 
 
 class VolumeInUse(VolumeError):
@@ -53,8 +53,8 @@ class EngineVolume:
 
     name: str
     is_opaque: bool = False
-    """Whether the volume has a driver or options, or this process cannot write to its folder. File primitives must not
-    be used on it.
+    """Whether the volume's files are inaccessible, because the volume has a driver or options, or because this process
+    cannot write to its folder. The file operations of `VolumeStorage` must not be used on such a volume.
     """
     is_anonymous: bool = False
 
@@ -124,7 +124,7 @@ class VolumeStorage(Protocol):
         ...
 
     def rename(self, volume: str, name: str, new_volume: str, new_name: str) -> None:
-        """Move a directory to a name that does not exist. This does not count as a write to it."""
+        """Move a directory to a path that does not exist yet. The rename does not count as a modification of the directory."""
         ...
 
     def copy(self, volume: str, name: str, new_name: str) -> None:
@@ -144,7 +144,9 @@ class VolumeStorage(Protocol):
         ...
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
-        """Return whether anything in a directory was modified after a `VolumeNote.written_at_ns`."""
+        """Return True if anything in the directory was modified after `time_ns`, a timestamp taken from
+        `VolumeNote.written_at_ns`.
+        """
         ...
 
     def shares_files(self, volume: str, name: str) -> bool:
@@ -152,7 +154,7 @@ class VolumeStorage(Protocol):
         ...
 
     def read_rename_time_ns(self, volume: str, name: str) -> int:
-        """Return the time at which a directory was last renamed. This orders replicas that have no marker."""
+        """Return the time at which a directory was last renamed. This time is used to sort replicas that have no marker."""
         ...
 
     def measure(self, volume: str, name: str) -> DirectoryMeasurement:
@@ -164,7 +166,7 @@ class VolumeAccess(Protocol):
     """Runs blocking volume procedures on behalf of the daemon's event loop."""
 
     async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
-        """Run a procedure and return its result. Cancellation may stop it between two primitives, but never leaves it
-        running.
+        """Run a procedure and return its result. Cancellation may stop the procedure between two storage operations,
+        but never leaves it running in the background.
         """
         ...

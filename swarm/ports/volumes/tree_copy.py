@@ -46,7 +46,9 @@ BYTES_READ_PER_CHUNK_MAX = 16 << 20
 chances to abort a container pause or a wait that takes too long.
 """
 TIMESTAMP_GRANULARITY_NS = 1_000_000_000
-"""The age below which a file's timestamps are not trusted, because a later change could get the same timestamps."""
+"""The minimum age, in nanoseconds, at which a file's timestamps are trusted. If a file was changed more recently,
+another change could leave its timestamps the same.
+"""
 OPEN_REFLINKS_MAX = 500
 """The maximum number of reflinked files that a snapshot pass keeps open."""
 _READ_CHUNK_BYTES = 32 * BLOCK_BYTES
@@ -54,7 +56,7 @@ _ZERO_BLOCK_DIGEST = digest_of(bytes(BLOCK_BYTES))
 
 
 class TreeCopyError(Exception):
-    """The stream ended early, or is not based on the receiver's current copy."""
+    """Raised when the stream of a copy pass ends early, or is incremental to a copy that the receiver does not have."""
 
 
 class NotEnoughSpace(TreeCopyError):
@@ -97,7 +99,7 @@ class TreeSender:
 
     root: Path
     number: int = -1
-    """The number of the last complete copy pass. It is unique among all passes of all senders."""
+    """The number that identifies the last complete copy pass. No other pass of any sender has the same number."""
     sent: int = 0
     """The number of bytes of file data sent in the current copy pass."""
     _files: dict[str, SentFile] | None = field(factory=dict)
@@ -105,11 +107,15 @@ class TreeSender:
 
     @property
     def base(self) -> int:
-        """The pass number that a receiver must have for the next copy pass to be incremental, or -1 if there is none."""
+        """The number of the copy pass that a receiver must already have for the next pass to be incremental, or -1 if
+        no incremental pass is possible.
+        """
         return -1 if self._files is None else self.number
 
     def seed(self, files: dict[str, SentFile]) -> int:
-        """Record that the receiver has exactly these files (see `tree_manifest.py`), and return the number of that state."""
+        """Record that the receiver has exactly these files (see `tree_manifest.py`), and return the pass number that
+        identifies this state.
+        """
         number = time.time_ns()
         self.number, self._files = number, files
         return number
@@ -119,8 +125,9 @@ class TreeSender:
     ) -> Generator[bytes, None, None]:
         """Yield the chunks of the next copy pass, for a receiver whose last complete pass had the number `receiver_pass`.
 
-        With `is_moment` (a snapshot pass), the directory must not be modified until an empty chunk is yielded, and may
-        be modified from then on. With `is_at_rest`, it must not be modified until the pass ends.
+        If `is_moment` is true, this is a snapshot pass: the directory must not be modified until an empty chunk is
+        yielded, but may be modified after that. If `is_at_rest` is true, the directory must not be modified until the
+        pass ends.
         """
         known = self._files if receiver_pass == self.number else None
         # Forget the receiver's state until the pass completes, so that an interrupted pass forces a full copy.
@@ -166,8 +173,8 @@ class _SendPass:
         self._clones: list[tuple[str, IO[bytes], int, dict[str, Any], bytes]] = []
 
     def send(self, entry: TreeEntry) -> Iterator[bytes]:
-        """Send a file, directory or link. Sockets, pipes and devices are skipped, because they belong to a process or a
-        host.
+        """Send a file, directory or link. Sockets, pipes and devices are skipped, because they are meaningful only to
+        the process or host that created them.
         """
         info = entry.info
         about: dict[str, Any] = {
@@ -278,8 +285,8 @@ def read_change_stamp(file: IO[bytes], metadata: dict[str, Any], *, is_synced: b
     """Return the file's stamp: the inode, size and timestamps that reveal a later change. Return an empty tuple if the
     timestamps cannot be trusted. Also add the size and time to `metadata`.
 
-    Nothing is synced while processes are waiting for the copy pass, so the next pass rereads the files that such a pass
-    sends.
+    To save time, files are not synced while processes are waiting for a copy pass to finish. The files that are sent in
+    such a pass are therefore read again in the next pass.
     """
     checked_at = time.time_ns()
     if is_synced:

@@ -16,7 +16,9 @@ from typing import Any
 from swarm.ports.volumes.tree_copy import TreeCopyError
 
 BLOCK_RUN_BYTES_MAX = 16 << 20
-"""The size limit for a run of blocks, which the receiver buffers. Senders use at most 256 KiB."""
+"""The maximum size of a run of consecutive blocks, which the receiver buffers in memory. Senders produce runs of at
+most 256 KiB.
+"""
 _FILE_OFFSET_MAX = (1 << 63) - 1
 _OWNER_ID_MAX = (1 << 32) - 1
 _TIME_NS_MAX = (1 << 62) * 10**9

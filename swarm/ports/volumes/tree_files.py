@@ -21,23 +21,25 @@ from swarm.ports.storage.directory_stack import DirectoryStack, remove_entry
 _FICLONE = 0x40049409
 """The request code of ioctl_ficlone(2), for which Python has no constant."""
 _SPARSE_CHUNK_BYTES = 64 << 10
-"""The length of a run of zeros that stays a hole when a file is duplicated."""
+"""The number of consecutive zero bytes that are left as a hole, rather than written, when a file is duplicated."""
 _LOCAL_ATTRIBUTE_PREFIXES = ("security.selinux", "security.evm", "trusted.SGI_ACL_")
 """Prefixes of extended attributes that are never sent, set or removed. Each host labels (SELinux) and signs (EVM) its
 own files. XFS lists each POSIX ACL a second time as `trusted.SGI_ACL_*`, and removing that name removes the ACL.
 """
 _HINT_ATTRIBUTE_PREFIXES = ("btrfs.", "bcachefs.", "bcachefs_effective.")
-"""Prefixes of attributes that tell one kind of file system how to store the data. They are set where the target accepts them."""
+"""The prefixes of extended attributes that are storage hints for a specific file system. These attributes are set only
+if the target file system accepts them.
+"""
 
 
 @frozen
 class TreeEntry:
-    """An entry in a directory tree. It is held open until the walk continues, so no process can swap it for a link to
-    other files.
+    """An entry in a directory tree. The entry is held open until the walk moves on, so that no other process can
+    replace it with a link to other files in the meantime.
     """
 
     name: str
-    """The path relative to the root, which is `.`."""
+    """The entry's path relative to the root of the tree. The root itself is named `.`."""
     info: os.stat_result
     descriptor: int
 
@@ -49,7 +51,8 @@ class TreeEntry:
 
 def walk(root: Path) -> Generator[TreeEntry, None, None]:
     """Yield the entries of a tree, each directory before its contents. Entries that vanish during the walk are skipped.
-    Only the root may be a followed symbolic link.
+
+    Symbolic links are not followed, unless `root` itself is a link.
     """
     # For each level: the length of its prefix in `name`, and its remaining entries. Storing the prefixes themselves would take
     # memory quadratic in the depth.
@@ -68,7 +71,9 @@ def walk(root: Path) -> Generator[TreeEntry, None, None]:
 
 
 def _open_next_entry(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], previous: str) -> str | None:
-    """Move to the next entry of the innermost directory that has one. Return its path, or None at the end of the tree."""
+    """Advance to the next entry in the innermost directory that still has unvisited entries. Return the entry's path,
+    or None at the end of the tree.
+    """
     while True:
         prefix_length, names = levels[-1]
         for name in names:
@@ -82,7 +87,9 @@ def _open_next_entry(stack: DirectoryStack, levels: list[tuple[int, Iterator[str
 
 
 def create_reflink(file: IO[bytes], folder: Path) -> IO[bytes] | None:
-    """Return an unnamed file that shares the blocks of this one, or None if the file system does not support reflinks."""
+    """Return an unnamed copy of `file` that shares its disk blocks (a reflink), or None if the file system does not
+    support reflinks.
+    """
     try:
         made = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
     except OSError:
@@ -234,7 +241,9 @@ def set_attributes(path: Path, attributes: dict[str, str]) -> bool:
 
 
 def set_metadata(path: Path, owner: tuple[int, int], mode: int, mtime_ns: int, attributes: dict[str, str]) -> bool:
-    """Set the owner, mode, modification time and extended attributes that differ. Return whether any did."""
+    """Set a file's owner, mode, modification time and extended attributes, skipping values that are already correct.
+    Return True if anything changed.
+    """
     info = path.lstat()
     # The order matters: chown clears the setuid bit and the capabilities, and chmod rewrites the mask of the ACL.
     has_changed = (info.st_uid, info.st_gid) != owner

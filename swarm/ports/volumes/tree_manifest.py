@@ -56,11 +56,13 @@ MANIFEST_BYTES_MAX = 1 << 30
 MANIFEST_ENTRY_OVERHEAD_BYTES = 400
 """The approximate memory for a file's entry, apart from its name and digests."""
 MANIFEST_BUFFER_BYTES_MAX = 1 << 20
-"""The size limit for one manifest value together with the network read that completes it."""
+"""The maximum number of bytes buffered while a manifest is parsed: one incomplete value, plus the network read that
+completes it.
+"""
 _READ_CHUNK_BYTES = 32 * BLOCK_BYTES
 _NO_INODE = -1
-"""An inode number that matches no file on the sender. It keeps a copy pass from mistaking the entry for the old name of
-a renamed file.
+"""An inode number that matches no file on the sender. A manifest entry gets this number so that a copy pass does not
+mistake the entry for the old name of a renamed file.
 """
 _PUNCH_HOLE_FLAGS = 0x03
 """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE of fallocate(2), which Python does not wrap."""
@@ -82,8 +84,8 @@ class ManifestFile:
 
 
 def generate_manifest(root: Path) -> Generator[bytes, None, None]:
-    """Yield the manifest of a directory that is not being modified. Each chunk requires a bounded amount of reading,
-    and none is empty.
+    """Yield the manifest of a directory in chunks. The directory must not be modified meanwhile. Producing a chunk
+    requires only a bounded amount of disk I/O, and no chunk is empty.
     """
     part = bytearray()
     for count, value in enumerate(_iter_manifest_values(root), 1):
@@ -95,7 +97,9 @@ def generate_manifest(root: Path) -> Generator[bytes, None, None]:
 
 
 def _iter_manifest_values(root: Path) -> Iterator[object]:
-    """Yield one manifest value for each directory entry and for each read."""
+    """Yield the values that make up a directory's manifest: one value for each directory entry, and one for each read
+    of file data.
+    """
     with closing(walk(root)) as tree:
         for found in tree:
             if not stat.S_ISREG(found.info.st_mode):
@@ -107,7 +111,9 @@ def _iter_manifest_values(root: Path) -> Iterator[object]:
 
 
 class ManifestReader:
-    """Parses a manifest as it arrives. After an error it discards its input, so that the caller can read a request to its end."""
+    """An incremental manifest parser. After an error, it accepts and discards any further input, so that the caller can
+    still read the request to its end.
+    """
 
     def __init__(self) -> None:
         self._unpacker = msgpack.Unpacker(max_buffer_size=MANIFEST_BUFFER_BYTES_MAX, max_array_len=3, max_map_len=0)
@@ -156,8 +162,8 @@ class ManifestReader:
 
 
 def seed_sender_from_manifest(sender: TreeSender, manifest: dict[str, ManifestFile]) -> Generator[bytes, None, None]:
-    """Make a manifest the base of the sender's next copy pass. Processes may keep writing meanwhile. This empties
-    `manifest`.
+    """Set up the sender so that its next copy pass sends only the differences from the receiver's manifest. Processes
+    may keep writing to the files meanwhile. This function empties `manifest`.
 
     Yields a space as a keepalive after each bounded amount of reading, and finally the decimal pass number that the
     receiver must adopt.
@@ -176,7 +182,9 @@ def seed_sender_from_manifest(sender: TreeSender, manifest: dict[str, ManifestFi
 def _collect_identical_files(
     root: Path, manifest: dict[str, ManifestFile], identical: dict[str, SentFile]
 ) -> Iterator[None]:
-    """Move the files whose content and metadata match the sender's from `manifest` to `identical`. Yields after each step."""
+    """Find the files whose content and metadata are the same on the sender and the receiver, and move their entries
+    from `manifest` to `identical`. Yield after each step.
+    """
     # Two names of one receiver inode may be separate files here. Only the first may keep the inode; if they are hard links here
     # too, the pass links the others to it.
     kept_inodes: set[int] = set()
@@ -192,7 +200,9 @@ def _collect_identical_files(
 
 
 def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None, None, tuple[int, ...]]:
-    """Return the file's stamp if it is identical to the receiver's, otherwise an empty stamp. Yields after each read."""
+    """Compare a local file with its manifest entry. Return the file's change stamp (inode, size and timestamps) if they
+    are identical, and an empty tuple otherwise. Yield after each read.
+    """
     with open(local_file.fd_path, "rb") as opened:
         # The stamp comes first: a change during the comparison then outdates it, and the pass reads the file again.
         stamp = read_change_stamp(opened, {}, is_synced=True)
@@ -209,9 +219,10 @@ def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None,
 
 
 def punch_holes(root: Path) -> None:
-    """Deallocate the zero blocks of the files that a directory does not share with another replica.
+    """Deallocate the zero blocks in a directory's files, except in files that are hard-linked with another replica.
 
-    A pass writes zeros over data that has become a hole, and unsharing a file fills its small holes.
+    This restores holes that were filled in two ways: a copy pass writes zeros where the source now has a hole, and
+    breaking a hard link fills the file's small holes.
     """
     names = Counter(found.info.st_ino for found in walk(root))
     with closing(walk(root)) as tree:
@@ -250,5 +261,7 @@ def _digest_metadata(entry: TreeEntry) -> bytes:
 
 
 def _is_chunk_due(steps: int) -> bool:
-    """Return whether it is time to send the peer a chunk or keepalive. Opening a file counts as much as a full read."""
+    """Return True if it is time to send the peer a chunk or a keepalive. Opening a file counts as one step of work, the
+    same as a full read.
+    """
     return steps % (BYTES_READ_PER_CHUNK_MAX // _READ_CHUNK_BYTES) == 0

@@ -18,8 +18,9 @@ from swarm.ports.volumes.tree_files import remove, walk
 
 LINE_BYTES_MAX = 1 << 20
 INDIVIDUAL_FSYNCS_MAX = 200
-"""The maximum number of changed files that are flushed individually. Above it, the whole file system is flushed at
-once. That also waits for other writers' data, which prolongs the service's downtime during the final copy pass.
+"""The maximum number of changed files that are flushed individually. If more files have changed, the whole file system
+is flushed instead. That flush also waits for other programs' writes, which prolongs the service's downtime during the
+final copy pass.
 """
 
 
@@ -33,7 +34,7 @@ class TreeReceiver:
     _rest: bytearray = field(factory=bytearray)
     _next: int = 0
     _named: dict[str, dict[str, Any]] = field(factory=dict)
-    """The entries that the current pass has listed, in order."""
+    """The directory entries that the sender has listed in the current copy pass, in order."""
     _file: IO[bytes] | None = field(default=None, repr=False)
     _block: dict[str, Any] | None = None
     is_whole: bool = False

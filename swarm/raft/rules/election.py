@@ -22,10 +22,13 @@ from swarm.raft.rules import quorum
 from swarm.raft.state import RaftState
 
 STARTUP_GUARD_ATTEMPTS = 3
-"""The number of pre-vote attempts for which a newly started member waits for unresponsive voters (about one second)."""
+"""The number of pre-vote attempts during which a newly started member keeps waiting for voters that do not respond.
+These attempts take about one second in total.
+"""
 STARTUP_GUARD_TIMEOUTS = 5
-"""The maximum duration of the startup guard, in election timeouts. It is limited because a voter that rejects this
-member may itself be unable to become leader.
+"""The maximum duration, in election timeouts, of the startup guard: the period in which a single rejection makes a
+newly started member lose a pre-vote. The period is limited because the voter that rejects this member may itself be
+unable to become leader.
 """
 
 
@@ -37,7 +40,9 @@ def tick_election_timer(state: RaftState) -> None:
 
 
 def hint_leader_lost(state: RaftState, leader: RaftId) -> None:
-    """Campaign immediately because the link to the leader was lost. Pre-vote makes a false hint harmless."""
+    """Campaign immediately because the link to the leader was lost. If the leader is in fact alive, no harm is done,
+    because the campaign starts with a pre-vote.
+    """
     if state.role is not RaftRole.FOLLOWER or leader == NO_MEMBER or state.leader != leader:
         return
     state.forget_leader()
@@ -107,10 +112,10 @@ def _record_vote(state: RaftState, voter: RaftId, *, granted: bool) -> None:
 
 
 def _apply_startup_guard(state: RaftState, result: quorum.VoteResult) -> quorum.VoteResult:
-    """Adjust the pre-vote result for a member that has just started.
+    """Apply stricter rules to the pre-vote result of a member that has just started.
 
-    A single rejection loses the pre-vote, because that voter's log is newer and may hold the last copy of a committed
-    entry. Unresponsive voters are waited for during the first few attempts.
+    The member loses the pre-vote if even one voter rejects it, because that voter's log is newer and may hold the last
+    copy of a committed entry. During the first few attempts, the member also waits for voters that have not responded.
     """
     if not all(state.votes.values()):
         state.attempts = 0  # Back off for a full election timeout, so that another member can win.
@@ -130,8 +135,8 @@ def _win_election(state: RaftState) -> None:
 
 
 def has_live_leader(state: RaftState) -> bool:
-    """Return True if this member has heard from its leader within the election timeout, and so ignores other campaigns
-    (thesis 4.2.3).
+    """Return True if this member has heard from its leader within the election timeout. The member then ignores vote
+    requests from candidates (thesis 4.2.3).
     """
     return state.leader != NO_MEMBER and state.elapsed < state.config.election_ticks
 

@@ -108,7 +108,7 @@ def maybe_promote_learner(state: RaftState, raft_id: RaftId, progress: FollowerP
 
 
 def advance_commit_index(state: RaftState, index: Index) -> None:
-    """Advance the commit index to `index`, and finalize any membership change that this commits."""
+    """Advance the commit index to `index`. If a membership change becomes committed as a result, finalize that change."""
     log = state.log
     before = log.commit
     if index <= before:
@@ -138,8 +138,8 @@ def _notify_removed(state: RaftState, old: RaftMembership, new: RaftMembership) 
 
 
 def _handle_own_removal(state: RaftState) -> None:
-    """Retire now that this member's own removal is committed. A leader keeps leading until this point (thesis 4.2.2)
-    and then picks a successor.
+    """Stop participating, because this member's own removal has been committed. A leader continues to lead until its
+    removal is committed (thesis 4.2.2), and then picks a successor.
     """
     if state.role is RaftRole.LEADER:
         successor = max(
@@ -163,9 +163,9 @@ def mark_self_removed(state: RaftState) -> None:
 def on_removed(state: RaftState, message: Removed) -> None:
     """Handle another member's notice that this member's removal is committed.
 
-    While the leader is alive, only a notice from the leader is trusted. A member that was forced into a new
-    single-member cluster considers all others removed, and must not be able to stop a majority that carries on without
-    it.
+    While the leader is alive, only a notice from the leader is trusted. The reason is that a member that was forced
+    into a new single-member cluster considers all other members removed. Its notices must not stop a majority that is
+    still running without it.
     """
     if message.sender == state.leader or not election.has_live_leader(state):
         mark_self_removed(state)

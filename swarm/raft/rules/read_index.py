@@ -74,19 +74,21 @@ def send_heartbeat(state: RaftState, raft_id: RaftId) -> None:
 
 
 def maybe_send_commit(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
-    """Send the leader's commit index to a member if it does not have it yet."""
+    """Send the leader's commit index to a member, unless the member already knows that index."""
     if needs_commit_update(state, progress):
         progress.commit_sent = min(progress.match, state.log.commit)
         state.send(Commit(raft_id, state.id, state.term, progress.commit_sent))
 
 
 def needs_commit_update(state: RaftState, progress: FollowerProgress) -> bool:
-    """Return True if more of the member's log is committed than the leader has reported to it."""
+    """Return True if the member has entries that are committed, but the leader has not yet told the member so."""
     return progress.state is ProgressState.REPLICATE and min(progress.match, state.log.commit) > progress.commit_sent
 
 
 def handle_read_round_ack(state: RaftState, message: HeartbeatReply) -> None:
-    """Record a member's confirmation that it knew of no newer leader when it received round `message.round`."""
+    """Record a member's heartbeat reply for the read round `message.round`. The reply confirms that the member knew of
+    no newer leader when it received the heartbeat.
+    """
     progress = state.progress[message.sender]
     progress.acked_round = max(progress.acked_round, message.round)
     _release_confirmed_reads(state)

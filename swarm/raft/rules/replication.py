@@ -94,8 +94,8 @@ def tick_leader_timers(state: RaftState) -> None:
 
 
 def _is_commit_urgent(state: RaftState, progress: FollowerProgress) -> bool:
-    """Return True if the member should be sent the commit index now, because a read or a previous leader's proposals
-    are waiting for it there.
+    """Return True if the leader should send the member the commit index immediately. This is the case when a read on
+    that member, or proposals from a previous leader's term, are waiting for the commit index.
     """
     wanted = max(state.first_own, progress.wanted_commit)
     return progress.commit_sent < wanted and read_index.needs_commit_update(state, progress)
@@ -192,11 +192,11 @@ def on_heartbeat_reply(state: RaftState, message: HeartbeatReply) -> None:
 
 # --- follower ------------------------------------------------------------------------------------------------------
 def on_append(state: RaftState, message: Append) -> None:
-    """Append the leader's entries if they pass the consistency check. They are acknowledged once they are durable.
+    """Append the leader's entries if they pass the consistency check. The entries are acknowledged once they are durable.
 
-    If the leader lacks entries that are committed here, it was elected by members that had lost them. In that case
-    nothing is replaced, because this log may hold the last copy, and heartbeat replies report the conflict to the
-    leader.
+    If the leader lacks entries that are committed on this member, the leader was elected by members that had lost those
+    entries. In that case no entries are replaced, because this log may hold the last copy. This member reports the
+    conflict to the leader in its heartbeat replies.
     """
     state.follow_leader(message.sender)
     log = state.log

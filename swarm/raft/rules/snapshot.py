@@ -17,8 +17,8 @@ from swarm.raft.state import IncomingSnapshot, RaftState
 
 # --- leader --------------------------------------------------------------------------------------------------------
 def maybe_send_snapshot(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
-    """Start sending the latest snapshot if the member is active and has not diverged. Otherwise the chunks would only
-    fill up queues.
+    """Start sending the latest snapshot to a member, provided that the member is active and its log has not diverged.
+    Chunks sent to any other member would only fill up the send queues.
     """
     if progress.active and not progress.differs_at:
         progress.become_snapshot(state.log.snapshot)
@@ -26,7 +26,9 @@ def maybe_send_snapshot(state: RaftState, raft_id: RaftId, progress: FollowerPro
 
 
 def request_chunks(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
-    """Request as many chunks as fit in the window. Only one is requested at first, because it reveals the total number."""
+    """Ask the caller to load as many snapshot chunks as fit in the send window. At first only one chunk is requested,
+    because the total number of chunks is unknown until that chunk is supplied.
+    """
     transfer = progress.transfer
     if transfer is None:
         return
@@ -99,10 +101,10 @@ def handle_transfer_report(state: RaftState, raft_id: RaftId, ok: bool) -> None:
 
 
 def compact_log(state: RaftState, kept_entries: int) -> Index:
-    """Discard the entries covered by the latest snapshot, except the last `kept_entries` and those that active members
-    will soon need.
+    """Compact the log by discarding the entries that the latest snapshot covers.
 
-    Return the last discarded index. The stored log may be compacted up to the same index.
+    The last `kept_entries` entries are retained, along with any entries that active members will soon need. Return the
+    last discarded index. The stored log may be compacted up to the same index.
     """
     log, config = state.log, state.config
     through = max(log.snapshot.index - kept_entries, log.base_index)
@@ -120,16 +122,16 @@ def compact_log(state: RaftState, kept_entries: int) -> Index:
 
 
 def _get_retention_index(progress: FollowerProgress) -> Index:
-    """Return the index after which a member still needs entries. If its log is not known yet, this is 0, meaning the
-    whole log.
+    """Return the index after which entries must be retained for a member. If the leader does not yet know where the
+    member's log ends, return 0 so that the whole log is retained.
     """
     return progress.transfer.meta.index if progress.transfer else progress.match
 
 
 # --- follower ------------------------------------------------------------------------------------------------------
 def handle_snapshot_chunk(state: RaftState, message: SnapshotChunk) -> None:
-    """Handle a snapshot chunk from the leader. As in `on_append`, nothing is replaced if the leader lacks committed
-    entries.
+    """Handle a snapshot chunk from the leader. As in `on_append`, the local log is not replaced if it has committed
+    entries that the leader lacks.
     """
     state.follow_leader(message.sender)
     meta = message.meta
@@ -158,8 +160,8 @@ def handle_snapshot_chunk(state: RaftState, message: SnapshotChunk) -> None:
 
 
 def _get_or_start_incoming_snapshot(state: RaftState, message: SnapshotChunk) -> IncomingSnapshot | None:
-    """Return the incoming snapshot that this chunk belongs to, starting a new one on the first chunk. Return None for a
-    later chunk of an unknown snapshot.
+    """Return the incoming snapshot that this chunk belongs to. The first chunk of a snapshot starts a new incoming
+    snapshot. Return None for any later chunk of an unknown snapshot.
     """
     incoming = state.incoming
     if incoming is not None and (incoming.sender, incoming.meta) == (message.sender, message.meta):

@@ -48,10 +48,11 @@ from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 
 ABANDONED_TASK_STATES = (TaskState.REJECTED, TaskState.ORPHANED)
-"""The states that managers may set for a task that is still running. Removing the task's node may set other states as well.
+"""The task states that managers may set while the task is still running on its host. When the task's node is removed,
+managers may set other states as well.
 """
 REMOVED_NODE_GRACE_S = 2.0
-"""Seconds during which messages that a removed node sent earlier may still be answered."""
+"""Seconds after a node's removal during which its earlier messages may still be answered."""
 ObjectsByKey: TypeAlias = "dict[tuple[Kind, str], StoreObject]"
 
 
@@ -67,7 +68,7 @@ class Checkers:
     probes: dict[str, int] = field(factory=dict)
     """Coverage counters: the number of times each noteworthy situation occurred."""
     latest_clock: Callable[[], float] = field(default=lambda: 0.0)
-    """A function that returns the time of the wall clock that is furthest ahead."""
+    """A function that returns the latest time shown by any host's wall clock."""
     _once_paused: set[TaskId] = field(factory=set, init=False)
     """The tasks of global services that were on a node while it was paused."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
@@ -88,14 +89,18 @@ class Checkers:
     _touched: dict[int, list[StoreObject | tuple[Kind, str]]] = field(factory=dict)
     """For each log index, the objects that the entry wrote and the keys of the objects that it deleted."""
     _proposed: dict[str, dict[Any, bool]] = field(factory=dict)
-    """The pending proposals of each manager, each with whether its term had already ended when it was proposed."""
+    """The pending proposals of each manager. Each proposal maps to True if its Raft term had already ended when it was
+    proposed.
+    """
     _numbers: set[bytes] = field(factory=set)
     """The proposal numbers of the committed entries."""
     _void: dict[bytes, str] = field(factory=dict)
-    """For each proposal number, the manager that reported that the proposal would never be committed."""
+    """Maps a proposal number to the manager that reported the proposal as definitely failed, meaning that it will never
+    be committed.
+    """
     _refused: dict[tuple[str, str], float] = field(factory=dict)
-    """For each (host, removed node), the time when the host first accepted a message from the node after learning of
-    its removal.
+    """Maps (host, removed node) to the time when the host first accepted a message from that node despite knowing that
+    the node had been removed.
     """
 
     @property
@@ -396,9 +401,9 @@ class Checkers:
 
 
 def _strip_reset_fields(stored_object: StoreObject | None) -> object:
-    """Return a copy of the object without the fields that a restore resets.
+    """Return a copy of the object without the fields that are reset when a backup is restored.
 
-    A restore resets them because nodes may have newer information on volume locations than the backup.
+    A restore resets these fields because the backup's volume locations may be older than what the nodes know.
     """
     if isinstance(stored_object, Node):
         return evolve(stored_object, version=Version(0), volume_report=VolumeReportState.NONE)

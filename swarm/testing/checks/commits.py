@@ -17,10 +17,14 @@ from swarm.testing.sim.machine import SimMachine
 
 @define
 class CommitRules:
-    """Checks each leader's commit index against its state after its previous turn."""
+    """Checks each advance of a leader's commit index, by comparing the leader's state with its state after the previous
+    turn.
+    """
 
     _led: dict[str, tuple[int, int, Any]] = field(factory=dict)
-    """For each incarnation of a member that is leading: its term, commit index and membership after its last turn."""
+    """The term, commit index and membership of each leader after its last turn, keyed by the incarnation of the Raft
+    member.
+    """
 
     def find_violation(self, run: str, core: Any, disks: Mapping[int, SimMachine], committed: int) -> str:
         """Return the violation found after a member's turn, or "" if there is none.
@@ -55,8 +59,8 @@ class CommitRules:
 
 
 def _is_persisted_on_majority(membership: Any, disks: Mapping[int, SimMachine], index: int, term: int) -> bool:
-    """Return True if a majority of voters has the entry. A voter whose log has since been erased counts, because it may
-    have had the entry.
+    """Return True if a majority of the voters have the log entry on disk. A voter whose log has since been erased is
+    counted too, because it may have had the entry.
     """
     voters = [member.raft_id for member in membership.members if not member.learner]
     having = [one for one in voters if one not in disks or _has_entry(disks[one].log, index, term)]

@@ -32,8 +32,8 @@ class FileRules:
     _named: dict[str, ExpectedFiles] = field(factory=dict, repr=False)
     """The files that each revision's tasks must get, by the revision's store key. Revisions without files are omitted."""
     _due: dict[TaskId, ExpectedFiles] = field(factory=dict, repr=False)
-    """The files that each task must get, if any. Entries are never deleted, because a disconnected node may start the
-    task late.
+    """The expected secrets and configs of each task that has any. Entries are never deleted, because a disconnected
+    node may start the task late.
     """
 
     def check_event(self, store: Store, event: Event) -> Iterator[str]:
@@ -64,8 +64,10 @@ class FileRules:
             self._due[task.id] = due
 
     def _check_created_version(self, store: Store, file: ClusterFile) -> Iterator[str]:
-        """Check that no revision used this version before it existed, and that all consumers of the name get the new
-        content.
+        """Check a newly created version of a secret or config.
+
+        No earlier service revision may already use the version number, and the services that use the secret or config
+        must get the new content.
         """
         for revision in store.files.get_consumers(file):
             if revision.version < file.version:
@@ -92,7 +94,9 @@ class FileRules:
                     )
 
     def _check_removed_version(self, store: Store, file: ClusterFile) -> Iterator[str]:
-        """Check the removal of a version. Operators may remove unused names, and an old version may be removed once no
+        """Check the removal of a version of a secret or config.
+
+        An operator may remove a secret or config that is not in use. An old version may be removed once no service
         revision uses it.
         """
         if store.files.find(file.id) is not None:
@@ -106,7 +110,9 @@ class FileRules:
 
     # --- machines --------------------------------------------------------------------------------------------------
     def find_placement_violation(self, store: Store, node_id: str, task_id: TaskId, files: ExpectedFiles) -> str:
-        """Return the violation in the files placed in a node's memory for a task, or "" if there is none."""
+        """Check the secrets and configs that were placed in a node's memory for a task. Describe the violation, or
+        return "" if there is none.
+        """
         task = store.task(task_id)
         if task is not None and task.node_id != node_id:
             return (
@@ -137,8 +143,8 @@ class FileRules:
         return f"the secrets or configs of the running tasks {missing} are missing" if missing else ""
 
     def reset_after_restore(self, store: Store) -> None:
-        """Continue from a restored backup. Existing tasks keep their expected files; revisions newer than the backup
-        are discarded.
+        """Reset the checker after a backup has been restored. Existing tasks keep their expected files, and revisions
+        newer than the backup are discarded.
         """
         self._content = {file.id: file.data for file in store.files.all()}
         self._named.clear()

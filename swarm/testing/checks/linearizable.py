@@ -85,9 +85,13 @@ class LinearizabilityViolation:
 
     register: str
     stuck: tuple[Operation, ...]
-    """The operations that could come next after the longest valid prefix, none of which fits."""
+    """The candidates for the next operation after the longest valid prefix of the history. None of them can be applied
+    at that point.
+    """
     explained: tuple[Operation, ...]
-    """The longest valid prefix, in the order of taking effect. Its last operations show the register's value."""
+    """The longest sequence of operations that could be linearized, in the order in which they take effect. The last
+    operations show the register's value at that point.
+    """
 
     def __str__(self) -> str:
         before = "\n".join(f"    {operation}" for operation in self.explained[-5:])
@@ -99,8 +103,8 @@ class LinearizabilityViolation:
 
 
 class SearchLimitExceeded(Exception):
-    """The search exceeded its step limit: too many operations are concurrent, or have the same value and an unknown
-    outcome.
+    """The search exceeded its step limit. Either too many operations are concurrent, or too many operations with an
+    unknown outcome have the same value.
     """
 
 
@@ -175,8 +179,8 @@ def _check_register(operations: Sequence[Operation], initial: str | None) -> Lin
 class _SearchState:
     """A state of the search: the operations that have taken effect, and the register's value.
 
-    All operations before index `low` have taken effect. `mask` has a bit set for each later one that has (bit 0 is
-    `low`).
+    All operations before index `low` have taken effect. From `low` on, bit i of `mask` is set if the operation at index
+    `low + i` has taken effect.
     """
 
     low: int
@@ -246,7 +250,9 @@ class _LinearizationSearch:
         return fitting
 
     def _list_candidate_operations(self, state: _SearchState) -> list[int]:
-        """Return the indexes of the remaining operations that started before any remaining operation ended."""
+        """Return the indexes of the operations that may take effect next. These are the remaining operations that
+        started before the earliest end time of any remaining operation.
+        """
         found: list[int] = []
         first_end = inf
         mask = state.mask

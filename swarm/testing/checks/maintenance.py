@@ -1,6 +1,6 @@
 """Checks that planned maintenance (rebalancing, draining a node that runs a job, or a drill) discards no data and no work.
 
-Also checks that no change of a service or a replication rule prepares an unsafe failover.
+Also checks that changing a service or a replication rule never sets up an unsafe failover.
 """
 
 from __future__ import annotations
@@ -36,12 +36,14 @@ class MaintenanceRules:
         self._checkers = checkers
         self._volumes = volumes
         self._named: set[str] = set()
-        """The services that an operator has asked to rebalance by name, thereby accepting that their data stays behind."""
+        """The services that an operator has named explicitly in a rebalance request. Naming a service means accepting
+        that its data stays on the old node.
+        """
         self._running_since: dict[TaskId, float] = {}
         self._replicated_since: dict[str, float] = {}
-        """For each volume that would fail over automatically, the time since which that has been true."""
+        """The time at which each volume became eligible for automatic failover."""
         self._automatic_since: dict[str, float] = {}
-        """For each volume with `--on-loss copy`, the time when it got that rule."""
+        """The time at which `--on-loss copy` was set on each volume that has this rule."""
         checkers.on_event.append(self._handle_event)
         checkers.on_message.append(self._handle_message)
         checkers.on_restore.append(lambda index: self._replicated_since.clear())

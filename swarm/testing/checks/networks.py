@@ -93,14 +93,14 @@ def _find_bridge_problem(
 
 
 def _list_restricted_aliases(spec: ServiceSpec, network: Network) -> list[str]:
-    """Return the aliases on the network that only the service's own stack can rely on."""
+    """Return a confined service's DNS aliases on the network. Only the service's own stack can rely on these aliases."""
     uses = () if spec.confinement is None else spec.task.networks
     return [alias for use in uses if use.name == network.name for alias in use.aliases]
 
 
 def _normalize_bridge(store: Store, bridge: SimulatedBridge) -> tuple[NodeNetwork, frozenset[str] | None]:
-    """Return this node's part of the network and its peer hosts, in a form that does not depend on whether traffic is
-    encrypted.
+    """Return the bridge's network settings and its peer hosts, normalized so that the result is the same with and
+    without encryption.
     """
     inside = {
         address: _get_node_host(store, node.id)
@@ -112,8 +112,8 @@ def _normalize_bridge(store: Store, bridge: SimulatedBridge) -> tuple[NodeNetwor
 
 
 def _find_misrouted_vip(store: Store, network: Network, bridge: SimulatedBridge, names: dict[str, set[str]]) -> str:
-    """Describe the mismatch if a virtual IP does not route to exactly its service's tasks, or return "". A service
-    without tasks has no routes.
+    """Check that each virtual IP routes to exactly its service's tasks. Describe the first mismatch, or return "" if
+    there is none. A service without tasks must have no routes.
     """
     tasks = {
         address: tuple(sorted(task for task in names[f"tasks.{service}"] if is_ipv6(task) is is_ipv6(address)))
@@ -126,7 +126,9 @@ def _find_misrouted_vip(store: Store, network: Network, bridge: SimulatedBridge,
 
 
 def _get_virtual_ips(store: Store, network: Network) -> dict[str, tuple[str, ...]]:
-    """Return the virtual IPs, one per address family, of each service that has been allocated a number on the network."""
+    """Return each service's virtual IPs on the network, one per address family. Services that have not been allocated a
+    virtual IP are omitted.
+    """
     numbers = {service.spec.name: service.numbers.get(network.id, 0) for service in store.services()}
     return {
         service: compute_virtual_address(network, number).addresses for service, number in numbers.items() if number

@@ -1,7 +1,6 @@
 """Checks that no call is left half open: when a caller cancels, the serving side must stop its work.
 
-Once nothing is in transit, the calls that one end is serving must be a subset of the calls that the other end is
-waiting for.
+Once no messages are in transit on a link, every call that one end is serving must still be awaited by the other end.
 """
 
 from __future__ import annotations

@@ -58,8 +58,8 @@ def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
 def _count_expected_targets(
     store: Store, local_node_number: NodeNumber, port: int, tasks: list[tuple[Task, Port]]
 ) -> Counter[str]:
-    """Count the targets that the local node should route a port to: each local task, and for each remote task the
-    address of that task's node.
+    """Count the targets that the local node should route a published port to. A local task is a target itself; for a
+    remote task, the target is the address of the task's node.
     """
     places: Counter[str] = Counter()
     for task, published in tasks:
@@ -75,8 +75,8 @@ def _count_expected_targets(
 
 
 def _count_actual_targets(plane: MemoryDataPlane, port: int) -> Counter[str]:
-    """Count the targets that the nftables rules route a port to. The port's verdict says how many entries of the task
-    map are in use.
+    """Count the targets that the nftables rules route a published port to. The port's nftables verdict encodes how many
+    entries of the task map are in use.
     """
     verdict = plane.content.get((NftMap.PORTS, f"tcp . {port}"), DROP_VERDICT)
     if verdict == DROP_VERDICT:

@@ -27,8 +27,8 @@ be decoded.
 
 @define
 class RaftRules:
-    """Checks all Raft members of a cluster, since its bootstrap or last restore. Each check yields the violations that
-    it finds.
+    """Checks Raft's safety properties across all members of a cluster. The checks cover the time since the cluster was
+    bootstrapped or last restored, and each one yields the violations that it finds.
     """
 
     terms_led: int = 0
@@ -101,11 +101,11 @@ class RaftRules:
             )
 
     def _check_restart(self, machine: SimMachine, state: Any) -> Iterator[str]:
-        """Check that a restarted member still has every committed entry that it acknowledged, unless it is recovering
-        and so does not participate.
+        """Check that a restarted member still has every committed entry that it acknowledged.
 
-        Only entries committed up to the term of its acknowledgment are checked, because a later leader may have
-        temporarily replaced the others.
+        A member that is recovering its log is exempt, because it does not participate in Raft yet. Only entries that
+        were committed in the term of the member's acknowledgment or earlier are checked, because a later leader may
+        have temporarily replaced the other entries.
         """
         disk, term, index = self._acknowledged.get(state.id, (None, 0, 0))
         committed = max((known for led, known in self._committed.items() if led <= term), default=0)

@@ -36,8 +36,8 @@ class SenderRules:
     hosts: dict[str, str] = field(factory=dict)
     """The host of every node that has ever joined, by node ID. The host is empty until the node has reported it."""
     managers: set[str] = field(factory=set)
-    """The IDs of the nodes that are, were or are about to be managers. Former managers count because a certificate
-    outlives a demotion.
+    """The IDs of all current, former and future managers (nodes that are being promoted). Former managers are included
+    because a manager certificate stays valid after a demotion.
     """
 
     people: set[str] = field(factory=set)

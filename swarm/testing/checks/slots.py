@@ -28,7 +28,8 @@ from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_repli
 from swarm.testing.executor import SimulatedTask
 
 DECISION_LAG_S = 1.0
-"""Seconds after a node's return during which a decision made while it was lost may still be committed.
+"""Seconds after a lost node returns during which the managers may still commit a decision that they made while the node
+was lost.
 
 The node then stops any tasks that it has no record of.
 """
@@ -48,7 +49,7 @@ class SlotRules:
     _left: set[TaskId] = field(factory=set)
     """The tasks that were legitimately replaced before they had stopped, and so may keep running for a while."""
     _running: dict[TaskSlotKey, list[SimulatedTask]] = field(factory=dict)
-    """For each slot, the started tasks that were still running when the latest one started."""
+    """For each slot, the tasks that were still running when the slot's most recent task started."""
 
     def record_node_change(self, before: Node) -> None:
         """Record a node's state before a change."""
@@ -58,7 +59,9 @@ class SlotRules:
             self._drained[before.id] = trio.current_time()
 
     def is_available(self, node: Node | None) -> bool:
-        """Return True if a node is READY, and already was when the most recent decisions were made."""
+        """Return True if a node has been READY for at least `DECISION_LAG_S`, so that even the managers' most recent
+        decisions saw it as READY.
+        """
         if node is None or node.status.state is not NodeState.READY:
             return False
         return trio.current_time() - self._away.get(node.id, (-inf, None))[0] >= DECISION_LAG_S
@@ -88,8 +91,8 @@ class SlotRules:
     def record_abandoned_task(self, store: Store, task: Task) -> None:
         """Record a task that the managers declared finished, although it may still be running on its host.
 
-        This is legitimate if its node is no longer suitable, was lost for long enough, was removed, or cannot reach the
-        task's runtime.
+        The managers may do so if the task's node is no longer suitable, has been lost for long enough, was removed, or
+        cannot reach the task's runtime.
         """
         service, spec, node = store.service(task.service_id), store.spec_of(task), store.node(task.node_id)
         if service is None or spec is None:
@@ -122,8 +125,8 @@ class SlotRules:
                 )
 
     def reset_after_restore(self, store: Store) -> None:
-        """Continue from a restored backup. Tasks started after the backup was taken are unknown to it, and do not block
-        other tasks.
+        """Reset the checker after a backup has been restored. The restored cluster does not know the tasks that started
+        after the backup was taken, so those tasks do not block other tasks.
         """
         known = {task.id for task in store.tasks() if task.status.state is TaskState.RUNNING}
         for place, tasks in self._running.items():
@@ -146,8 +149,10 @@ class SlotRules:
         return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other))
 
     def _may_replace_early(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
-        """Return True if a task may be replaced before it has stopped, because it is being rebalanced or its node is,
-        or just was, lost or drained.
+        """Return True if a task may be replaced before it has stopped.
+
+        Early replacement is allowed if the task is being rebalanced, or if its node is lost or drained, or was until a
+        moment ago.
         """
         node = store.node(task.node_id)
         if node is None:
@@ -164,8 +169,8 @@ class SlotRules:
         return any(self._is_node_lost(store, status, spec) for status in statuses for spec in specs)
 
     def _is_node_lost(self, store: Store, status: NodeStatus, spec: ServiceSpec) -> bool:
-        """Return True if a node has been unreachable for as long as the service waits for it, according to the clock
-        that is furthest ahead.
+        """Return True if a node has been unreachable for so long that the service's tasks on it may be replaced. The
+        time is measured with whichever wall clock is furthest ahead.
         """
         if status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
             return False

@@ -1,7 +1,7 @@
 """Continuously checks the keys of encrypted tunnels: the receiver must accept every frame that a node sends.
 
-This holds for any two keys with a recent handshake. A node that was disconnected for longer may keep sending to a key
-that has since been withdrawn, until it learns of the next key.
+The rule applies to any two keys that have recently completed a handshake. A node that was disconnected for longer may
+keep sending to a withdrawn key until it learns of the next key.
 """
 
 from __future__ import annotations
@@ -21,17 +21,19 @@ HANDSHAKE_MARGIN_S = 10.0
 
 
 class TunnelChecker:
-    """Tracks and checks the keys used for each address that a host sends to."""
+    """Tracks and checks the tunnel keys that each host uses for each destination address."""
 
     def __init__(self, wire: SimulatedTunnelNetwork) -> None:
         self._wire = wire
         self._keys: dict[tuple[str, str], frozenset[str]] = {}
         """For each (sender, address), the pair of keys that frames were last encrypted with."""
         self._receivers: dict[str, MemoryTunnels] = {}
-        """For each address, the host that last held its key."""
+        """Maps each destination address to the host that most recently held the tunnel key for that address."""
 
     def find_violation(self) -> str:
-        """Describe the first frame that would be rejected now although its keys are in use, or return "" if there is none."""
+        """Describe the first sender whose frames would be dropped now even though its keys have had a recent handshake.
+        Return "" if there is none.
+        """
         for machine in self._wire.machines.values():
             for address in machine.get_destinations():
                 mine, target = machine.get_key_pair(address)

@@ -17,7 +17,9 @@ from swarm.model.store.store import Store
 from swarm.moved import add_released_names
 
 NODE_RETURN_LAG_S = 1.0
-"""Seconds that the orchestrator may need to notice a node's return, because the node's new state must be committed first."""
+"""Seconds that the orchestrator may need to notice that a lost node is back. The delay arises because the node's new
+state must be committed first.
+"""
 
 
 def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Collection[TaskId] = ()) -> str:

@@ -65,7 +65,7 @@ class WriteBranch:
 
     writes: Writes
     origin_index: int
-    """The store version at which the branch's first ancestor started on an empty directory."""
+    """The store version at which this branch, or the oldest branch that it descends from, started on an empty directory."""
     is_secondary: bool = False
     is_original: bool = False
     """Whether a service has run on this branch with a single replica."""
@@ -73,14 +73,18 @@ class WriteBranch:
 
 @define(eq=False)
 class DataLossPermit:
-    """Permission for an announced data loss: a task may start on any content that `allows` accepts."""
+    """Permission for a volume to lose data because the loss was announced. A task may start on any volume content for
+    which `allows` returns True.
+    """
 
     loss: DataLossCause
     allows: Callable[[Writes], bool]
     settled_at: float
-    """The time after which newly assigned tasks reflect the announcement. The permit expires once such a task has started."""
+    """The time after which task assignments take the announced data loss into account. The permit expires once a task
+    that was assigned after this time has started.
+    """
     disk: VolumeDisk | None = None
-    """The disk with the directory that an operator has chosen."""
+    """The disk that holds the directory that an operator chose for the volume."""
     is_used: bool = False
     """Whether a task has started on the chosen directory."""
 
@@ -94,8 +98,8 @@ class RestoredVolumeState:
     holders: frozenset[NodeId]
     """The nodes that hold the volume's primary directory and its replicas."""
     has_switched: bool
-    """Whether a loss was accepted after the backup. If so, the primary node in the backup may never have learned of its
-    successor.
+    """Whether a data loss was accepted after the backup was taken. If so, the primary node recorded in the backup may
+    never have learned that another node replaced it.
     """
 
 
@@ -113,14 +117,14 @@ class VolumeHistory:
     emptied: list[VolumeDisk] = field(factory=list)
     """The disks that have lost the current data since the last task start, through destruction or `docker volume rm`."""
     listed_at: float = -inf
-    """The last time that the store went from having no primary node for the volume to having one."""
+    """The last time at which the store recorded a primary node for the volume after having had none."""
     switched_index: int = 0
-    """The store version at which a loss was last announced or took effect."""
+    """The store version at which a data loss was last announced or took effect."""
     restore: RestoredVolumeState | None = None
     """The volume's state in the restored backup. Set from a restore until the next task start."""
     may_conflict: bool = False
-    """Whether a restored cluster may have continued the volume without knowing of other data, which can reappear at any
-    time.
+    """Whether the volume may have diverged after a restore. The restored cluster may have kept using the volume without
+    knowing about other data for it, and that data can reappear at any time.
     """
 
     def is_current(self, writes: Writes) -> bool:
@@ -128,8 +132,10 @@ class VolumeHistory:
         return any(writes == one.writes for one in self.branches) or any(one.allows(writes) for one in self.permits)
 
     def is_held_by(self, disk: VolumeDisk) -> bool:
-        """Return True if the disk has the current data at its mount point, was chosen to have it, or had it until it
-        was deleted.
+        """Return True if the disk counts as holding the volume's current data.
+
+        A disk counts if the data is at its mount point, if an operator chose a directory on it, or if it held the data
+        until the data was deleted.
         """
         if disk in self.emptied or any(one.disk is disk for one in self.permits):
             return True
@@ -139,7 +145,9 @@ class VolumeHistory:
 
 @define(eq=False)
 class VolumeWriter:
-    """A task's mount of one volume. Like a bind mount, it follows the directory when that is renamed."""
+    """A task's mount of one volume. Like a bind mount, it stays attached to the same directory even if the directory is
+    renamed.
+    """
 
     task: SimulatedTask
     disk: VolumeDisk
@@ -167,13 +175,17 @@ class VolumeRules:
         self.disks: list[VolumeDisk] = []
         """All disks that have not been destroyed."""
         self.clock_error_s = 0.0
-        """The largest difference between any two wall clocks so far, by which the product may misjudge an age."""
+        """The largest difference between any two wall clocks so far, in seconds. The code under test may miscalculate
+        an age by this much.
+        """
         self._writers: list[VolumeWriter] = []
         self._numbers = count(1)
         self._owed: dict[int, str] = {}
         """The acknowledged writes that must be on some disk, each with its volume name."""
         self._doomed: set[int] = set()
-        """The writes whose primary directory was destroyed while a deletion that relies on it was in progress."""
+        """The writes that may be lost because their primary directory was destroyed while their other copies were being
+        deleted.
+        """
         self._condemned: list[SimDirectory] = []
         """Directories that an operator has asked to delete."""
         self._placed_at: dict[TaskId, float] = {}
@@ -262,7 +274,9 @@ class VolumeRules:
         return volume is not None and bool(volume.homes) and self.get_history(name).listed_at < time
 
     def _continue_branch(self, history: VolumeHistory, writes: Writes, is_scaled: bool) -> WriteBranch | None:
-        """Return the branch that a task on this content continues or starts without any loss, or None if there is none."""
+        """Return the write history branch for a task that starts on this content, provided that no data is lost. The
+        branch may be an existing or a new one. Return None if there is no such branch.
+        """
         for branch in history.branches:
             if branch.writes == writes and (is_scaled or not branch.is_secondary):
                 return branch
@@ -278,7 +292,9 @@ class VolumeRules:
         return history.branches[-1]
 
     def _switch_branch(self, history: VolumeHistory, writes: Writes, running: list[VolumeWriter]) -> WriteBranch | None:
-        """Return a new branch that replaces the current data, or None if nothing permits that."""
+        """Start a new branch that replaces the volume's current data, and return it. Return None if no permit or
+        documented exception allows that data loss.
+        """
         permits = [permit for permit in history.permits if permit.allows(writes)]
         if permits:
             is_automatic = all(permit.loss is DataLossCause.AUTOMATIC for permit in permits)
@@ -318,7 +334,9 @@ class VolumeRules:
         self._permit_automatic_failovers()
 
     def _find_restore_exception(self, history: VolumeHistory) -> str:
-        """Return the documented exception under which a restored cluster may miss newer data, or "" if none applies."""
+        """Return the name of the documented exception that allows a restored cluster to miss a volume's newer data, or
+        "" if none applies.
+        """
         restore = history.restore
         if restore is None:
             return ""
@@ -348,8 +366,8 @@ class VolumeRules:
         self.get_history(name).snapshots[writes] = trio.current_time()
 
     def check_power_loss(self, disk: VolumeDisk) -> None:
-        """Check a disk that is about to lose power. A directory must be flushed before it gets a name that marks it as
-        complete.
+        """Check a disk that is about to lose power. Any directory whose name marks it as complete must already have
+        been flushed.
         """
         if any(tree.flushed != tree.writes for tree in disk.iter_complete_directories()):
             self._checkers.fail(
@@ -371,8 +389,8 @@ class VolumeRules:
 
     @contextmanager
     def allow_destruction(self, disk: VolumeDisk) -> Iterator[None]:
-        """Allow the loss of any data that the block removes from a disk, as when the hardware fails or an operator
-        deletes a volume.
+        """Allow the loss of any data that is removed from a disk inside the `with` block. Use this for a hardware
+        failure, or when an operator deletes a volume.
         """
         held = [history for history in self.histories.values() if history.is_held_by(disk)]
         before = {history.name: disk.find_mounted(history.name) for history in held}
@@ -385,13 +403,17 @@ class VolumeRules:
             del self._owed[number]
 
     def _get_writes_at_risk(self, tree: SimDirectory) -> Iterable[int]:
-        """Return the writes whose other copies may be deleted by a pending volume request that relies on `tree`."""
+        """Return the writes that may be lost if `tree` is destroyed. A pending deletion request may remove their other
+        copies on the assumption that `tree` still exists.
+        """
         volumes = self._store.volumes.all()
         return tree.writes if any(volume.deletions for volume in volumes) else ()
 
     @contextmanager
     def allow_deletion(self, tree: SimDirectory) -> Iterator[None]:
-        """Allow the loss of a directory that an operator asks to delete, unless the request made in the block is refused."""
+        """Allow the loss of a directory that an operator asks to delete inside the `with` block. The permission is
+        withdrawn if the request is rejected.
+        """
         self._condemned.append(tree)
         try:
             yield
@@ -405,7 +427,9 @@ class VolumeRules:
     def announce_loss(
         self, loss: DataLossCause, chosen: Iterable[tuple[str, SimDirectory]], disk: VolumeDisk | None = None
     ) -> Iterator[None]:
-        """Permit each volume to continue on its chosen directory, unless the request made in the block is refused."""
+        """Allow each volume to switch to the directory that was chosen for it, even though data is lost. The permission
+        is withdrawn if the request made inside the `with` block is rejected.
+        """
         permits = [(self.get_history(name), DataLossPermit(loss, tree.has_exactly, inf, disk)) for name, tree in chosen]
         for history, permit in permits:
             history.permits.append(permit)
@@ -432,7 +456,7 @@ class VolumeRules:
     def _permit_failover(
         self, loss: DataLossCause, history: VolumeHistory, disk: VolumeDisk, max_age_s: float = inf
     ) -> None:
-        """Permit a volume whose disk has been abandoned to continue on one of its snapshots."""
+        """Allow a volume to fail over to one of its snapshots after its disk has been abandoned."""
         now = trio.current_time()
         earlier = tuple(history.permits)
         lost = [*history.branches]
@@ -455,7 +479,7 @@ class VolumeRules:
                 self._permit_failover(loss, history, disk)
 
     def _permit_automatic_failovers(self, nodes: Iterable[Node] | None = None) -> None:
-        """Permit failovers away from these nodes, by default all that are DOWN, for volumes with `--on-loss copy`."""
+        """Allow the volumes with `--on-loss copy` to fail over from these nodes. The default is all nodes that are DOWN."""
         if nodes is None:
             nodes = [node for node in self._store.nodes() if node.status.state is NodeState.DOWN]
         for node in nodes:
@@ -567,7 +591,11 @@ class VolumeRules:
         return ""
 
     def find_neglected(self) -> set[str]:
-        """Return the volumes that a single replica uses with secondary data, although no loss was announced."""
+        """Return the volumes whose single-replica service runs on a secondary branch of the data, although no data loss
+        was announced.
+
+        A secondary branch holds data that started empty while the service was scaled up.
+        """
         scaled = {id for id, until in self._scaled_until.items() if until == inf}
         used = {
             writer.volume for writer in self.list_writers() if not self.get_history(writer.volume).services & scaled

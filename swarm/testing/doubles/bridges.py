@@ -1,4 +1,4 @@
-"""Simulates one host's part of the cluster's networks: its bridges and the DNS servers on them."""
+"""Simulates the cluster networking on one host: the host's bridges and the DNS servers that listen on them."""
 
 from __future__ import annotations
 

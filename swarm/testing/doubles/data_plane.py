@@ -30,7 +30,7 @@ class MemoryDataPlane:
     taken: frozenset[PortKey] = frozenset()
     """The ports that are in use by other programs."""
     wanted: frozenset[PortKey] = frozenset()
-    """The ports to reserve. `reserved` holds the ones that this node has obtained."""
+    """The ports that this node should reserve. `reserved` holds the ports that it has actually reserved."""
     reserved: frozenset[PortKey] = frozenset()
     forgotten: set[FlowTarget] = field(factory=set)
     silent: set[str] = field(factory=set)

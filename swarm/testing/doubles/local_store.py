@@ -20,14 +20,14 @@ from swarm.runtime.turn import Later, StreamTurn, Turn
 
 @frozen
 class HoldProposals(Request[None]):
-    """A request to start holding back all proposals, or to commit the held ones and stop holding."""
+    """A request to start or stop holding back proposals. When holding stops, the held proposals are committed."""
 
     held: bool
 
 
 @frozen
 class RefuseProposals(Request[None]):
-    """A request to refuse all further proposals with this error. An error of None accepts proposals again."""
+    """A request to reject all further proposals with the given error. If the error is None, proposals are accepted again."""
 
     error: SwarmError | None
 
@@ -87,7 +87,7 @@ class LocalStoreActor(Actor):
 
     @handles(WatchStore)
     def watch(self, request: WatchStore, turn: StreamTurn[Committed]) -> None:
-        """Send the current state, and then each batch that touches a watched kind."""
+        """Send the current state, and then each batch of changes that affects a watched object kind."""
         turn.sink.offer(Committed(self.store, (), self.store.version))
         self._watchers[turn.sink] = request.kinds
 

@@ -122,7 +122,9 @@ class MemoryLogStore:
         return complete_write
 
     def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
-        """Always return False, so that the caller uses `write`, whose task is canceled when its host crashes."""
+        """Return False to decline the background write, so that the caller falls back to `write`. The task that runs
+        `write` is canceled when its host crashes.
+        """
         return False
 
     async def wait_for_writes(self) -> None:

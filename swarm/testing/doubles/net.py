@@ -21,7 +21,9 @@ IN_TRANSIT_MESSAGES_MAX = 16
 ACCEPT_BACKLOG_MAX = 128
 """The maximum number of connections waiting to be accepted. Beyond that, the dialer blocks."""
 EPHEMERAL_PORT_BASE = 40_000
-"""The number from which ephemeral ports count up. They are used for dialers and for listeners on port 0."""
+"""The first ephemeral port number. Ephemeral ports are assigned in ascending order, to outgoing connections and to
+listeners on port 0.
+"""
 
 
 class MemoryTransport:

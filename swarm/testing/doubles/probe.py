@@ -63,7 +63,7 @@ class ProbeRef:
 
     @asynccontextmanager
     async def stream(self, request: Subscribe[T], *, window: int = 64) -> AsyncIterator[Inlet[T]]:
-        """Record the request. The stream's sink is the last of `pipes`."""
+        """Record the request and open a stream. The stream's sink is appended to `pipes`."""
         await trio.lowlevel.checkpoint()
         self._check_alive()
         pipe: StreamBuffer[T] = StreamBuffer(window)

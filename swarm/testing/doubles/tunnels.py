@@ -1,4 +1,4 @@
-"""Simulates as much of WireGuard between hosts as the `tunnel` actor needs.
+"""Simulates the parts of WireGuard that the `tunnel` actor needs in order to connect hosts.
 
 A device has one key and knows the keys of its peers. Two devices that know each other complete a handshake if a message
 gets through in each direction. As in the kernel, whether a frame is accepted depends on the keys, addresses and routes
@@ -108,8 +108,8 @@ class MemoryTunnels:
         self.devices[device] = evolve(found, peers={**found.peers, public_key: peer})
 
     def get_destinations(self) -> frozenset[str]:
-        """Return the addresses that the host sends its networks' frames to: tunnel addresses, or host addresses for
-        unencrypted traffic.
+        """Return the addresses to which this host sends overlay network frames. These are tunnel addresses for
+        encrypted traffic, and host addresses for unencrypted traffic.
         """
         return frozenset[str]().union(*(bridge.peers or () for bridge in self.bridges.by_number.values()))
 
@@ -186,7 +186,9 @@ class MemoryTunnels:
         self.wire.on_change()
 
     async def add_peers(self, device: str, peers: Mapping[str, WireGuardPeer]) -> None:
-        """Add peers to a device. Like the kernel, take each address away from the peer that previously had it."""
+        """Add peers to a device. As in the kernel, an address that already belongs to another peer is reassigned to the
+        new peer.
+        """
         await self._simulate_change()
         taken = {address for peer in peers.values() for address in peer.addresses}
         found = self.devices[device]

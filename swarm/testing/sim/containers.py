@@ -24,7 +24,7 @@ from swarm.testing.sim.machine import SimMachine, simulated_executors
 
 CONTAINER_RUNTIME_KIND = "docker"
 FIRST_ADDRESS_INDEX = 2
-"""The index of the first container address in a node's range. The gateway has the address before it."""
+"""The index of the first container address in a node's address range. The preceding address belongs to the gateway."""
 
 
 ENGINE_SUBNET = IPv4Network("172.17.0.0/16")

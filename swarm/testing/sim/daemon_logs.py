@@ -12,7 +12,7 @@ import trio
 from swarm.moved import add_released_names
 
 CURRENT_NODE: ContextVar[str] = ContextVar("current_node", default="-")
-"""The name of the host whose daemon the current task belongs to."""
+"""The name of the simulated host whose daemon is running the current trio task."""
 
 
 @contextmanager

@@ -68,8 +68,8 @@ def _add_deadline(self: Any, deadline: float, cancel_scope: Any) -> None:
 
 @trio.lowlevel.enable_ki_protection
 def _enter_cancel_scope(self: Any) -> Any:
-    """Enter a cancel scope without the generators that trio uses to register its deadline. Replaces
-    `CancelScope.__enter__`.
+    """Enter a cancel scope, registering its deadline directly instead of through trio's generator-based helpers.
+    Replaces `CancelScope.__enter__`.
     """
     if self._has_been_entered:
         raise RuntimeError("Each CancelScope may only be used for a single 'with' block")
@@ -110,11 +110,13 @@ def _close_cancel_scope(self: Any, error: BaseException | None) -> BaseException
 CURRENT_PROCESS: ContextVar[object] = ContextVar("simulated_process", default=None)
 """The simulated process that a task belongs to, for `stop_process`. A task inherits it from the task that starts it."""
 _stopped_processes: dict[object, tuple[list[Any], list[Callable[[], object]]]] = {}
-"""The stopped processes, each with its runnable tasks and its overdue calls."""
+"""The suspended simulated processes. Each maps to the tasks and the scheduled calls that are waiting for it to resume."""
 
 
 def _wake_or_defer_task(self: Any, task: Any, *next_send: Any) -> None:
-    """Wake a task, but hold it back if its process is stopped. Replaces `Runner.reschedule` while any process is stopped."""
+    """Wake a task, or defer the wakeup if the task's simulated process is suspended. Replaces `Runner.reschedule` while
+    any process is suspended.
+    """
     wake(self, task, *next_send)
     if (held := _stopped_processes.get(task.context.get(CURRENT_PROCESS))) is not None:
         held[0].append(self.runq.pop())

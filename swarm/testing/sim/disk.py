@@ -66,8 +66,8 @@ class SimFiles:
 
 
 class SimLog:
-    """A simulated `ports.storage.raft_log.store.LogStore` for one daemon incarnation. `keys` are the data keys that the
-    daemon has.
+    """A simulated `ports.storage.raft_log.store.LogStore` for one daemon incarnation. `keys` are the log encryption
+    keys that are available to the daemon.
     """
 
     write = make_revocable_method(MemoryLogStore.write)
@@ -97,7 +97,8 @@ class SimLog:
     def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
         """Start a background write that completes even if the Raft member stops.
 
-        Return False if the batch has a snapshot, which needs `write`, or if the daemon has crashed.
+        Return False without writing if the daemon has crashed, or if the batch contains a snapshot. Snapshots must be
+        written with `write`.
         """
         if self._life.revoked or batch.snapshot is not None:
             return False

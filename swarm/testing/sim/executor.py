@@ -1,4 +1,4 @@
-"""The executors of a simulated host, as seen by one incarnation of its daemon. Tasks keep running without the daemon.
+"""Wraps the executors of a simulated host for one incarnation of its daemon. Tasks keep running after the daemon exits.
 
 As in `disk.py`, any call that an incarnation makes after its crash blocks forever.
 """

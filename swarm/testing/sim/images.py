@@ -54,7 +54,9 @@ class EngineHooks:
     """Hooks that extend the simulated engines of all hosts in a world."""
 
     orders: dict[type, Callable[[SimMachine, Any], Awaitable[object]]] = field(factory=dict)
-    """Handlers for more requests to the transfer process, by class. Each is called as `handler(machine, request)`."""
+    """Handlers for additional types of transfer process requests, by request class. Each is called as `handler(machine,
+    request)`.
+    """
     before_prepare: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
     """Callbacks that run before each attempt to prepare a container. They may raise `ExecutorError` or `TemporaryError`."""
     before_start: list[Callable[[SimMachine, Workload], Awaitable[None]]] = field(factory=list)
@@ -78,7 +80,9 @@ class SimImageMover:
         self._world = world
         self._hooks = hooks or EngineHooks()
         self.removed_nodes: tuple[str, ...] = ()
-        """The IDs of the removed nodes whose connections the transfer process was last asked to refuse."""
+        """The IDs of the removed nodes from the most recent `refuse_nodes` call. The transfer process must refuse
+        connections from these nodes.
+        """
 
     def has_saved_state(self) -> bool:
         return bool(self._machine.images)
@@ -168,7 +172,9 @@ def _get_image_digest(runtime: object) -> str:
 
 
 class ImageSharingController(SimulatedContainerController):
-    """The controller of a simulated container that needs its image and runs the engine's hooks."""
+    """The controller of a simulated container. It makes sure that the container's image is present, and runs the
+    `EngineHooks`.
+    """
 
     def __init__(self, executor: SharingExecutor, workload: Workload) -> None:
         super().__init__(executor.machine.tasks, workload)
@@ -215,7 +221,7 @@ class SharingExecutor(SimulatedContainers):
         self.cluster = images
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """Return the node description with the images that this node shares added."""
+        """Return the node description, extended with the images that this node shares."""
         described = await super().describe(base)
         return described if self.cluster is None else self.cluster.described(described)
 

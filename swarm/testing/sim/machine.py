@@ -48,10 +48,10 @@ class WireLevel(Enum):
 
 
 def compute_world_start_time(level: WireLevel, now_s: float) -> float:
-    """Return the wall-clock time at which a world starts.
+    """Return the wall-clock time at which a simulated world starts.
 
     At level BYTES, OpenSSL validates certificates against the real clock, whose current time is `now_s`. The world then
-    starts at the midnight before last, so that even hours of virtual time stay in the past.
+    starts at 00:00 UTC yesterday, so that its clock stays behind the real clock even after hours of virtual time.
     """
     return (
         WORLD_START_TIME_S
@@ -111,8 +111,8 @@ class SimMachine:
     facts: MachineFacts = MachineFacts()
     """The measurements that the host reports to `swarm doctor`."""
     passing: dict[str, int] = field(factory=dict)
-    """The largest packet size that gets a reply from each other node's address. Addresses without an entry accept all
-    sizes.
+    """Maps another node's address to the largest packet size that gets a reply from it. Addresses without an entry
+    reply to packets of any size.
     """
     unheard: frozenset[NodeNumber] = frozenset()
     """The nodes whose overlay network frames do not reach this host."""

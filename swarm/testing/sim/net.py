@@ -55,8 +55,8 @@ class DaemonIncarnation:
 def make_revocable_method(
     method: Callable[Concatenate[Any, P], Awaitable[R]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]:
-    """Build a port method that blocks forever if `self._life` is revoked, and otherwise calls the method of the same
-    name on `self._inner`.
+    """Build a port method that delegates to the method of the same name on `self._inner`. Once the daemon incarnation
+    in `self._life` has been revoked by a crash, the method blocks forever instead.
     """
     name = method.__name__
 
@@ -95,7 +95,9 @@ class SimPipe:
             self._writers.unpark_all()
 
     def close(self, *, broken: bool = False) -> None:
-        """Close this direction gracefully, or with `broken`, reset it and drop the messages in transit."""
+        """Close this direction of the connection gracefully. If `broken` is set, reset it instead and drop the messages
+        in transit.
+        """
         self.closed = True
         if broken:
             self.broken = True
@@ -223,7 +225,7 @@ class SimNetwork:
         self.refusing: set[str] = set()
         """The hosts that refuse new connections."""
         self.closed: set[str] = set()
-        """The published ports that do not respond, as `host:port`. All others do."""
+        """The published ports that do not accept connections, as `host:port`. All other published ports accept them."""
         self.sent = 0
         self._unblocked = trio.Event()
         self._next_port = EPHEMERAL_PORT_BASE
@@ -291,7 +293,9 @@ class SimNetwork:
                 self.block(pipe.source, pipe.target)
 
     def power_on_host(self, host: str) -> None:
-        """Simulate a host's return after a power loss. It resets its old connections, which it no longer knows about."""
+        """Simulate a host coming back after a power loss. The host no longer knows about its old connections, so it
+        resets them.
+        """
         self.cut(_make_powered_off_host_name(host))
 
     def draw_latency(self, source: str, target: str) -> float:
@@ -304,7 +308,9 @@ class SimNetwork:
         return delay + self.slow.get(source, 0.0) + self.slow.get(target, 0.0)
 
     def is_congested(self) -> bool:
-        """Return True, at random, if a sender must wait even though the window has space."""
+        """Decide at random whether to simulate congestion. Return True if the sender must wait even though the send
+        window has space.
+        """
         return self.draw() < SLOW_MESSAGE_FRACTION
 
     def draw(self) -> float:
@@ -365,7 +371,7 @@ class SimNetwork:
 
 
 def _make_powered_off_host_name(host: str) -> str:
-    """Return the placeholder name for a host's end of the connections that it lost in a power loss."""
+    """Return the placeholder host name that marks the dead end of a connection after that host has lost power."""
     return f"{host} (gone)"
 
 

@@ -1,4 +1,4 @@
-"""Simulates the operators of a cluster, who dial the daemons' local sockets and serve no calls."""
+"""Simulates the operators of a cluster. Operators connect to the daemons' local sockets and never handle incoming calls."""
 
 from __future__ import annotations
 

@@ -199,7 +199,9 @@ class SimPorts:
         call_at(now + FREEZE_DELAY_S + seconds, lambda: continue_process(process))
 
     async def measure_usage(self, state: StateDir) -> DaemonUsage:
-        """Return empty usage, because all simulated hosts share this process."""
+        """Return an empty `DaemonUsage`. All simulated daemons run in one process, so their resource usage cannot be
+        measured separately.
+        """
         await trio.lowlevel.checkpoint()
         return DaemonUsage()
 
@@ -217,14 +219,14 @@ class SimPorts:
         )
 
     async def probe_packet_sizes(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
-        """Return the largest packet size that gets a reply from each address. All sizes do, unless the scenario has set
-        a limit.
+        """Return the largest packet size that gets a reply from each address. Packets of any size get a reply unless
+        the scenario has set a limit.
         """
         await trio.lowlevel.checkpoint()
         return {address: min(max(sizes), self.machine.passing.get(address, max(sizes))) for address in addresses}
 
     async def probe_gateways(self, network: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
-        """Return the nodes whose gateways respond, which is all except those that the scenario has made unreachable."""
+        """Return the nodes whose gateways respond. Every gateway responds unless the scenario has made it unreachable."""
         await trio.lowlevel.checkpoint()
         return frozenset(nodes) - self.machine.unheard
 

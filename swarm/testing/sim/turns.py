@@ -29,7 +29,9 @@ class TurnRecorder:
         self._unhashed: list[str] = []
 
     def add(self, what: str) -> None:
-        """Record a turn. Too many turns at one instant are a violation, because virtual time would never advance."""
+        """Record an actor turn. Report a livelock if too many turns happen at the same instant, because virtual time
+        would then never advance.
+        """
         now = trio.current_time()
         self.count += 1
         if now != self._instant:

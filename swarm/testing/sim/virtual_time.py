@@ -46,11 +46,11 @@ class VirtualTime(trio.abc.Clock):
         return self.now
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Advance to the next deadline or alarm, and run the alarms that are due. Return 0, or infinity if there is
-        neither.
+        """Advance the clock to the next deadline or alarm, and run the alarms that are due. Return 0, or infinity if no
+        deadline or alarm is pending.
 
-        Deadlines expire first, so a task that sleeps exactly as long as its enclosing scope allows is canceled, as with
-        trio's own clocks.
+        Deadlines expire before alarms run. A task that sleeps exactly until the deadline of its enclosing cancel scope
+        is therefore canceled, as it is with trio's own clocks.
         """
         due = min(deadline, self.alarms[0][0]) if self.alarms else deadline
         if due == inf:
@@ -78,7 +78,9 @@ sleep_by_deadline = trio.sleep
 
 
 async def sleep(seconds: float) -> None:
-    """Sleep using an alarm, which costs a quarter as much as a cancel scope with a deadline. Replaces `trio.sleep`."""
+    """Sleep by scheduling an alarm on the virtual clock. Replaces `trio.sleep`, whose cancel scope with a deadline
+    costs four times as much.
+    """
     if seconds <= 0 or seconds == inf:
         await sleep_by_deadline(seconds)
         return

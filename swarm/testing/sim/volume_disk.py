@@ -33,8 +33,8 @@ BYTES_PER_WRITE = 4096
 
 
 class ProcedureInterrupted(BaseException):
-    """The process was killed just before a disk operation. Like a real kill, this bypasses every `except Exception`
-    handler.
+    """The simulated process was killed just before a disk operation. Like a real kill, this exception bypasses every
+    `except Exception` handler.
     """
 
 
@@ -81,8 +81,8 @@ class VolumeDisk:
         self.before_change: Callable[[], None] = lambda: None
         """A callback that runs before each operation that changes the disk. It may raise `ProcedureInterrupted`."""
         self.removals = 0
-        """The number of times that content was deleted or replaced, so that checks can skip procedures that removed
-        nothing.
+        """The number of times that content on this disk was deleted or replaced. The checker uses the count to skip
+        procedures that removed nothing.
         """
         self._folders: dict[str, _SimulatedVolumeFolder] = {}
         self._locked: set[str] = set()
@@ -131,7 +131,9 @@ class VolumeDisk:
         ]
 
     def iter_complete_directories(self) -> Iterator[SimDirectory]:
-        """Yield the directories from which data can be recovered. Trash and unfinished transfers do not count."""
+        """Yield the directories from which data can be recovered. Directories in the trash and unfinished transfers are
+        skipped.
+        """
         for folder in self._folders.values():
             for name, tree in folder.trees.items():
                 if name in (DATA, REPLACED) or name.startswith(REPLICA_PREFIX):

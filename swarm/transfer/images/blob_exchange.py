@@ -35,23 +35,29 @@ from swarm.ports.storage.image_blobs import UNKNOWN_SIZE_OR_DEPTH, Blob, BlobDis
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 
 SMALL_BLOB_BYTES_MAX = 1024 * 1024
-"""The maximum size of a blob that is sent directly to every requester. For such a small blob, a redirect would take longer.
+"""The maximum size of a blob that a node always sends itself instead of redirecting the requester to another node. For
+such a small blob, the redirect would take longer than the transfer.
 """
 CONNECT_TIMEOUT_S = 4.0
 READ_TIMEOUT_S = 10.0
-"""Seconds for which a node may send nothing before the next node is tried."""
+"""Seconds without data from a node after which the download moves on to the next node."""
 STALL_TIMEOUT_S = 20.0
 """Seconds without progress after which a download fails. The task retries later and resumes at the same offset."""
 RETRY_DELAY_S = 0.2
-"""The first delay between two rounds through all holders. It doubles after each round without progress."""
+"""The initial delay, in seconds, before a download retries the nodes that have the image. The delay doubles each time
+that all of them were tried without progress.
+"""
 RETRY_DELAY_MAX_S = 2.0
 BLOB_WAIT_TIMEOUT_S = 5.0
 """Seconds that a node waits for a blob to become available before it replies to a request for it."""
 UNLIMITED_RELAY_DEPTH = 1_000_000
 
 RegenerateBlob: TypeAlias = Callable[[str, str], Awaitable[bool | str]]
-"""Given the digests of an image and of one of its blobs, asks the engine to produce that blob again. Returns True if the blob is
-cached or being produced, the digest of another manifest if only that one can be served, and a false value otherwise."""
+"""A function that asks the engine to regenerate a blob, given the digests of the image and of the blob.
+
+It returns True if the blob is cached or being regenerated. If the image can only be served under another manifest, it
+returns that manifest's digest. Otherwise it returns a false value.
+"""
 
 
 class HoldersUnreachable(BlobError):
@@ -59,7 +65,9 @@ class HoldersUnreachable(BlobError):
 
 
 class ImageRecompressed(BlobError):
-    """No node has the blob any more, but one has the same image under the manifest `digest`."""
+    """No node has the requested blob anymore, but a node has the same image with recompressed layers, under the
+    manifest `digest`.
+    """
 
     def __init__(self, digest: str) -> None:
         super().__init__(f"the image is only available as {digest}")
@@ -73,9 +81,9 @@ class BlobSources:
     image: str
     """The digest of the image's manifest or index."""
     holders: Sequence[str]
-    """host:port of the nodes that have the image."""
+    """The addresses (host:port) of the nodes that have the image."""
     own_address: str
-    """host:port at which other nodes reach this one."""
+    """The address (host:port) at which other nodes reach this node."""
 
 
 class BlobExchange:
@@ -87,7 +95,9 @@ class BlobExchange:
         self._entropy = entropy
         self._regenerate = regenerate
         self._receivers: dict[str, dict[str, None]] = {}
-        """Maps a blob's digest to the ordered set of addresses that are receiving it from here, or have received it."""
+        """Maps a blob's digest to the ordered set of addresses of the nodes that are downloading or have downloaded the
+        blob from this node.
+        """
         self.sent_bytes = 0
         self.received_bytes = 0
 

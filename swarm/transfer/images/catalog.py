@@ -20,7 +20,9 @@ from swarm.transfer.messages import ImageSummary
 IMMUTABLE_NAME_PATTERN = f"{PINNED_IMAGE_HOST}/*"
 
 _JSON_KEY_BY_FIELD = {"is_fetched": "is_brought", "local_digest": "made"}
-"""The fields whose key in the file differs from their name. The keys are released and must not change."""
+"""Maps a field name to its key in the JSON file, where the two differ. Released versions use these keys, so they must
+not change.
+"""
 _FIELD_BY_JSON_KEY = {key: name for name, key in _JSON_KEY_BY_FIELD.items()}
 
 
@@ -36,15 +38,19 @@ class CatalogEntry:
     size_bytes: int
     """The total size of the compressed layers."""
     layers: Mapping[str, int] = field(factory=dict)
-    """Maps the digest of each blob that the engine can push again to its size."""
+    """The size of each blob that the engine can regenerate by pushing the image, keyed by the blob's digest."""
     is_fetched: bool = False
-    """Whether swarm fetched the image from another node. All other images on this machine belong to its users."""
+    """Whether swarm fetched the image from another node. Any image that swarm did not fetch belongs to the host's users."""
     used_at: float = 0.0
     """The time at which the image arrived or was last needed, in seconds since the epoch."""
     manifests: Mapping[str, str] = field(factory=dict)
-    """The image's manifest and its child manifests, by digest. They are saved because an engine may regenerate different ones."""
+    """The image's manifest and its child manifests, by digest. They are saved because the engine may produce different
+    manifests when it pushes the image again.
+    """
     local_digest: str = ""
-    """The manifest digest that the local engine produces, if it compresses layers differently from the engine that built them."""
+    """The manifest digest that the local engine produces for the image. Set only if the local engine compresses layers
+    differently from the engine that built the image.
+    """
 
     @property
     def immutable_name(self) -> str:
@@ -82,7 +88,9 @@ class ImageCatalog:
         return entry or next((one for one in self._entries.values() if digest and one.local_digest == digest), None)
 
     def put(self, entry: CatalogEntry) -> None:
-        """Add or update an entry. An existing entry keeps its name, and a user's own image never becomes a fetched one."""
+        """Add or update an entry. An existing entry keeps its name, and an image that belongs to a user is never marked
+        as fetched.
+        """
         self.put_all([entry])
 
     def put_all(self, entries: Iterable[CatalogEntry]) -> None:
@@ -98,7 +106,7 @@ class ImageCatalog:
             self._save()
 
     def keep_only(self, immutable_names: Mapping[str, str]) -> None:
-        """Remove the entries whose immutable name the engine no longer has."""
+        """Remove the entries for images that are no longer in the engine under their immutable name."""
         gone = [
             digest
             for digest, one in self._entries.items()

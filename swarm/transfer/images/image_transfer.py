@@ -65,9 +65,11 @@ class ImageTransfer:
         self.pushed_digests: dict[str, str] = {}
         """Maps the tag of a push to its manifest digest. The loopback registry fills it in."""
         self._sources: dict[str, BlobSources] = {}
-        """Maps the digest of a blob that a pull may need to the nodes that have it."""
+        """Maps the digest of each blob that an image pull may request to the nodes that have the blob."""
         self._regenerating: dict[str, trio.Event] = {}
-        """Maps the digest of a blob that other nodes are waiting for to an event that is set when its push has ended."""
+        """The blobs that the engine is regenerating for other nodes, by digest. Each blob's event is set when the
+        engine's push has ended.
+        """
         self._push_lock = trio.Lock()
         self._engine_directory = ""
 
@@ -152,11 +154,13 @@ class ImageTransfer:
         return manifests
 
     def find_skippable_layer(self, digest: str) -> int | None:
-        """Return a layer's size if a push may skip it because it can be regenerated on demand, or else None."""
+        """Return the size of a layer that the engine does not need to push, because the layer can be regenerated on
+        demand. Return None for any other layer.
+        """
         return None if digest in self._regenerating else self._catalog.find_layer_size(digest)
 
     async def regenerate_blob(self, image: str, digest: str) -> bool | str:
-        """Make the engine push a blob that has left the cache. See `RegenerateBlob` for the result."""
+        """Make the engine push a blob again after it was evicted from the cache. See `RegenerateBlob` for the result."""
         entry = self._catalog.find(image)
         if entry is None:
             return False
@@ -234,7 +238,7 @@ class ImageTransfer:
         return entry
 
     async def _pull_image(self, digest: str, layers: Mapping[str, int], on_progress: OnProgress) -> str:
-        """Pull an image whose manifest is cached from the loopback registry, and return its image ID."""
+        """Pull an image from the loopback registry, and return its image ID. The image's manifest must already be cached."""
         progress: dict[str, tuple[int, int]] = {}
         try:
             async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
@@ -292,7 +296,9 @@ class ImageTransfer:
                 raise type(error)(f"{prefix}{error}")
 
     async def _tag_with_user_name(self, id: str, name: str) -> None:
-        """Tag an image with the user's name for it, unless that name belongs to an image built, loaded or pulled here."""
+        """Tag a fetched image with the name that the user gave it. Do nothing if the name already belongs to an image
+        that was built, loaded or pulled on this host.
+        """
         current = await self._engine.inspect_image(name)
         if current is not None:
             # An immutable name proves nothing: an image that was built here also gets one when it is shared.
@@ -353,7 +359,8 @@ def _map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
 def _collect_config_digests(manifests: Mapping[str, str]) -> set[str]:
     """Return the digests of the image configurations.
 
-    A configuration lists the digests of the uncompressed layers, so two manifests that share one describe the same image.
+    A configuration lists the digests of the uncompressed layers, so two manifests with the same configuration describe
+    the same image.
     """
     return {str(config["digest"]) for text in manifests.values() if (config := json.loads(text).get("config"))}
 
@@ -366,7 +373,9 @@ def _list_descriptors(manifest: dict[str, Any]) -> list[dict[str, Any]]:
 def _report_progress(
     message: dict[str, Any], progress: dict[str, tuple[int, int]], on_progress: OnProgress, verb: str
 ) -> None:
-    """Add an engine message to the per-layer `progress`, and report the total, such as `fetching: 12 MB of 30 MB`."""
+    """Update the per-layer `progress` from one of the engine's progress messages, and report the total, such as
+    `fetching: 12 MB of 30 MB`.
+    """
     detail = message.get("progressDetail") or {}
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):
         progress[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])

@@ -38,10 +38,12 @@ MANIFEST_MEDIA_TYPE = "application/vnd.oci.image.manifest.v1+json"
 
 
 async def open_registry_listener(path: Path, entropy: Entropy) -> tuple[trio.SocketListener, LoopbackRegistryLogin]:
-    """Listen on the registry's port, and return the listener and the login. Both are saved in the file at `path`.
+    """Listen on the loopback registry's port, and return the listener and the registry credentials. The port and the
+    password are saved in the file at `path`.
 
-    The engine remembers pushed layers by registry address and login, so they are reused across restarts. If another program has
-    taken the port, the engine may have sent it the password, so a new port gets a new password.
+    The engine remembers pushed layers by registry address and credentials, so both are reused across restarts. If
+    another program has taken the saved port, the engine may have sent the password to that program. A new password is
+    therefore generated whenever the port changes.
     """
     login = LoopbackRegistryLogin(0, "")
     if disk.is_file(str(path)):

@@ -21,7 +21,7 @@ R = TypeVar("R")
 
 
 class UnknownTransferToken(TreeCopyError):
-    """The source does not know the transfer token, usually because the leader's task has not reached it yet."""
+    """The source node does not know the transfer token, usually because it has not received the leader's send request yet."""
 
 
 FAILURE_KINDS_BY_EXCEPTION: dict[type[Exception], FailureKind] = {
@@ -49,14 +49,16 @@ def list_affected_volumes(request: api.VolumeRequest) -> list[str]:
 
 
 class VolumeLocks:
-    """Lets only one request at a time write to a volume. Even a cancelled request may still be writing in a thread."""
+    """Per-volume locks that let only one request at a time write to a volume. A lock is needed even after a request is
+    canceled, because its thread may still be writing.
+    """
 
     def __init__(self) -> None:
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
 
     @asynccontextmanager
     async def hold(self, request: api.VolumeRequest) -> AsyncIterator[None]:
-        """Lock the volumes that a request writes to. A request to send only reads, and takes no lock."""
+        """Lock the volumes that a request writes to. Send requests only read their volumes, so they take no lock."""
         async with AsyncExitStack() as stack:
             if not isinstance(request, api.SendVolume | api.SendSnapshot):
                 for name in list_affected_volumes(request):  # in sorted order, which rules out deadlock

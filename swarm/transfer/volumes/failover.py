@@ -15,7 +15,7 @@ class FailoverHandler:
         self._volumes = EngineVolumes(engine)
 
     async def activate_replicas(self, request: ActivateReplicas) -> Done:
-        """Make the replicas of one snapshot the mounted paths of their volumes."""
+        """Move the replicas from one snapshot to their volumes' mount paths, so that they become the live data."""
         arguments = request.volumes, request.snapshot, request.date, request.successors
         await self._volumes.run(lambda storage: procedures.install_replicas(storage, *arguments))
         return Done()

@@ -70,7 +70,9 @@ class VolumeMigration:
         self._outgoing: dict[str, _OutgoingVolume] = {}
         """The volumes that this node is sending, by volume name."""
         self._send_errors: dict[str, str] = {}
-        """Maps a transfer token to the reason why its volume cannot be sent. The target reports it to the managers."""
+        """Maps a transfer token to the reason why its volume cannot be sent. The target node receives the reason and
+        reports it to the managers.
+        """
         self._incoming: dict[str, tuple[str, TreeReceiver]] = {}
         """Maps a volume name to the transfer token and the receiver of its move."""
         self._disk_threads = trio.CapacityLimiter(2)
@@ -78,8 +80,8 @@ class VolumeMigration:
 
     @property
     def has_work(self) -> bool:
-        """Whether a final copy pass is expected. That pass is incremental only as long as this process remembers the
-        earlier ones.
+        """Whether a volume move is waiting for its final copy pass. The process should keep running until then, because
+        the final pass is incremental only if this process still has the state of the earlier passes.
         """
         return trio.current_time() < self._awaits_final_pass_until
 
@@ -226,5 +228,7 @@ class VolumeMigration:
 
 
 def _describe_unknown_token(name: str) -> str:
-    """Return the refusal of an unknown transfer token. Targets of all releases match this text, so it must not change."""
+    """Return the error message for an unknown transfer token. Target nodes of all releases match on this text, so it
+    must not change.
+    """
     return f"volume {name} does not move from here"

@@ -34,13 +34,17 @@ from swarm.transfer.volumes.access import EngineVolumes
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 120.0
-"""Seconds for which a source may send nothing. A source is silent while it reads unchanged files, which takes up to ten
-seconds per GB on a slow disk.
+"""Seconds to wait for data from the source node. The source sends nothing while it reads unchanged files, which takes
+up to ten seconds per GB on a slow disk.
 """
 SHORT_COPY_PASS_S = 1.0
-"""The duration in seconds up to which a copy pass is not repeated, because it leaves little for the final pass."""
+"""The maximum duration, in seconds, of a copy pass that counts as short. No further pass is needed after a short pass,
+because few changes are left for the final pass.
+"""
 WRITE_BATCH_BYTES = 2 << 20
-"""Bytes that a target writes in one call. On a busy machine, handing 64 KiB to a thread takes longer than writing them."""
+"""The number of bytes that the target node writes to disk in one call. Writes are batched because, on a busy host,
+handing a 64 KiB chunk to a thread takes longer than writing it.
+"""
 
 
 class TargetDiskFull(TreeCopyError):
@@ -48,7 +52,9 @@ class TargetDiskFull(TreeCopyError):
 
 
 def confirm_generation(requested: Generation | None, verified_token: str | None) -> Generation | None:
-    """Return the requested generation if the source has verified it, or else None. Earlier releases verify nothing."""
+    """Return the requested generation if the source node has verified it, or else None. Sources that run an earlier
+    release do not verify generations.
+    """
     return requested if requested is not None and requested.token == verified_token else None
 
 
@@ -86,7 +92,9 @@ def build_space_query(space: ReceiverSpace | None) -> dict[str, int]:
 
 
 def enforce_space_limit(request: HttpRequest, sender: TreeSender, parts: Iterator[bytes]) -> Iterator[bytes]:
-    """Return the chunks of a copy pass, or a refusal in their place if the request's space limit is too small."""
+    """Return the chunks of a copy pass. If the pass would exceed the disk space limit in the request, return chunks
+    that encode a refusal instead.
+    """
     limit = request.get_query_value("room")
     return send_if_fits(sender.root, int(limit), parts) if limit else parts
 
@@ -146,7 +154,7 @@ async def iter_with_read_timeout(parts: AsyncIterator[bytes], timeout: trio.Canc
 async def write_copy_pass(
     response: Response, receiver: TreeReceiver, timeout: trio.CancelScope, limiter: trio.CapacityLimiter
 ) -> None:
-    """Write the copy pass in a response to disk. Raises `TreeCopyError` unless the pass is complete."""
+    """Write the copy pass from a response body to disk. Raises `TreeCopyError` if the pass is incomplete."""
     assert not isinstance(response.body, bytes), "expected a streamed response body"
     receiver.start_pass()
     try:
@@ -166,7 +174,9 @@ async def write_copy_pass(
 
 
 async def _batch_chunks(parts: AsyncIterator[bytes], timeout: trio.CancelScope) -> AsyncGenerator[bytes, None]:
-    """Yield the parts joined to about `WRITE_BATCH_BYTES`. Each part restarts the read timeout."""
+    """Join the incoming parts into batches of about `WRITE_BATCH_BYTES`, and yield the batches. Each incoming part
+    resets the read timeout.
+    """
     buffered: list[bytes] = []
     size = 0
     async for part in parts:

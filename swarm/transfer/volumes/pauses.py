@@ -1,7 +1,7 @@
 """Pauses containers for a snapshot, and makes sure that every pause ends, even if this process is stopped or killed.
 
-A container is in the record from before the call that pauses it until it is known not to be paused by this node. The next
-process unpauses whatever the record names.
+A container is added to a record of paused containers before it is paused. It stays in the record until it is certain
+that this node no longer has it paused. The next transfer process unpauses every container in the record.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.runtime.scope import run_shielded
 log = logging.getLogger("swarm.volumes")
 
 UNPAUSE_RETRY_INTERVAL_S = 5.0
-"""The interval between attempts to unpause containers that are still in the record."""
+"""Seconds between attempts to unpause the containers that are still recorded as paused."""
 LATE_PAUSE_WINDOW_S = 60.0
 """Seconds after an unanswered pause call during which the engine may still carry it out."""
 _NOT_PAUSED_MESSAGES = ("not paused", "not running", "no such container")
@@ -31,7 +31,7 @@ _NOT_PAUSED_MESSAGES = ("not paused", "not running", "no such container")
 
 
 class PausingEngine(Protocol):
-    """The two calls of `LocalEngine` that are needed here. Both raise `EngineError`."""
+    """The two `LocalEngine` methods that pause and unpause a container. Both raise `EngineError`."""
 
     async def pause(self, container: str) -> None: ...
 
@@ -65,7 +65,9 @@ class PauseOutcome:
 
     duration_s: float = 0.0
     was_uninterrupted: bool = False
-    """Whether every container was still paused at the end. If not, one may have written during the snapshot."""
+    """Whether every container was still paused when the snapshot ended. If not, a container may have written to its
+    volume during the snapshot.
+    """
 
 
 class ContainerPauses:
@@ -87,7 +89,9 @@ class ContainerPauses:
 
     @asynccontextmanager
     async def lock(self) -> AsyncIterator[None]:
-        """Exclude other pauses during the block, and first try to end any earlier one."""
+        """Hold the pause lock for the duration of the `with` block. Before entering the block, try to unpause any
+        containers that are left over from an earlier pause.
+        """
         async with self._lock:
             await self._unpause_recorded_containers()
             yield
@@ -129,7 +133,9 @@ class ContainerPauses:
             raise EngineUnavailable(f"the engine did not pause container {container} in time")
 
     async def _unpause_recorded_containers(self) -> list[str]:
-        """Unpause the recorded containers and return those that were paused. Any that may still be paused stay recorded."""
+        """Unpause the containers that are recorded as paused, and return those that really were paused. A container
+        stays in the record if it may still be paused.
+        """
         unpaused, remaining = list[str](), list[str]()
         for container in self._record.read():
             try:

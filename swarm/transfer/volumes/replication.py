@@ -57,17 +57,19 @@ REPLICATION_URL_PREFIX = "/copies/"
 CONTAINER_PAUSE_MAX_S = 10.0
 """The longest pause in seconds. A replication round that would pause the containers for longer is abandoned."""
 LONG_PAUSE_THRESHOLD_S = 2.0
-"""The pause length in seconds from which a failed replication round is abandoned instead of retried, because each retry
-would repeat the pause.
+"""The pause duration, in seconds, that counts as long. A replication round that fails after a long pause is abandoned
+instead of retried, because each retry would pause the containers again.
 """
 HEALTH_PROBE_INTERVAL_MAX_S = 60.0
-"""The longest health check interval, in seconds, for which a replication round waits for a probe."""
+"""The maximum health check interval, in seconds, of a container that a replication round waits for. The round does not
+wait for the health probe of a container with a longer interval.
+"""
 HEALTH_PROBE_WAIT_MAX_S = 75.0
 """The longest wait for health probes. It must stay below the target's timeout, `passes.READ_TIMEOUT_S`."""
 HEALTH_PROBE_POLL_INTERVAL_S = 1.0
 PAUSE_TOO_LONG_STATUS = 422
 UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
-"""The refusal of an unknown transfer token. Targets of all releases match this text, so it must not change."""
+"""The error message for an unknown transfer token. Target nodes of all releases match on this text, so it must not change."""
 COPY_PASSES_MAX = 4
 ORIGIN_ID_BYTES = 8
 FAILOVER_ADVICE = "to start from the last replica, power off the volume's node and run `swarm node fence` with its name"
@@ -75,14 +77,18 @@ FAILOVER_ADVICE = "to start from the last replica, power off the volume's node a
 
 @frozen
 class _SourceStatus:
-    """The JSON response to `origins=1` and `hold=1`. The field names are released. Each mapping is by volume name."""
+    """The source node's JSON response to the `origins=1` and `hold=1` requests. Released versions use these field
+    names, so they must not change. Each mapping is keyed by volume name.
+    """
 
     paused_s: float = 0.0
     origins: dict[str, str] = field(factory=dict)
     tokens: dict[str, str] = field(factory=dict)
     """The generation tokens that the source has verified. Earlier releases omit them."""
     bases: dict[str, int] = field(factory=dict)
-    """The number of the pass that the source believes the target has. Earlier releases omit them."""
+    """For each volume, the number of the last copy pass that the target has, as far as the source knows. Earlier
+    releases omit this field.
+    """
 
 
 @define
@@ -120,10 +126,12 @@ class VolumeReplication:
         self._outgoing: dict[str, _OutgoingSnapshot] = {}
         """The snapshots that this node is serving, by transfer token."""
         self._send_errors: dict[str, tuple[str, str]] = {}
-        """Maps a group's first volume to a transfer token and the reason why it cannot be served. The target reports it."""
+        """The replication rounds that cannot be served, as (transfer token, reason), keyed by the first volume of each
+        volume group. The target node reports the reason.
+        """
         self._senders: dict[tuple[str, str], TreeSender] = {}
-        """The senders, by target node and volume. They outlive a replication round, because they know what the target
-        already has.
+        """The senders, by target node and volume. A sender is kept between replication rounds, because it tracks which
+        files the target already has.
         """
         self._incoming: dict[str, tuple[str, TreeReceiver]] = {}
         """Maps a volume to the transfer token and the receiver of its latest round."""
@@ -134,7 +142,9 @@ class VolumeReplication:
 
     @property
     def has_work(self) -> bool:
-        """Whether containers are paused, or this process holds the state that makes the next round incremental."""
+        """Whether the process must keep running, because containers are paused or because it holds the state that makes
+        the next replication round incremental.
+        """
         return bool(self._senders or self._incoming) or disk.is_file(str(self._paused_file))
 
     async def run(self) -> None:
@@ -316,7 +326,12 @@ class VolumeReplication:
         return completed.build_result()
 
     async def _check_volume_origin(self, name: str, directory: Path, host: str, origin: str) -> None:
-        """Refuse to replace replicas without a generation by a recreated volume. The rotation protects all other replicas."""
+        """Raise `TreeCopyError` if the source volume was deleted and recreated, and its data would overwrite a replica
+        of the old volume.
+
+        The check applies only if a replica has no generation. Replica rotation already protects the replicas that have
+        one.
+        """
         replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
         is_unprotected = any(one.generation is None for one in replicas)
         if is_unprotected and await threads.run_sync(
@@ -334,7 +349,9 @@ class VolumeReplication:
         return await self._volumes.run(has_all_replicas)
 
     async def _open_receiver(self, name: str, directory: Path, request: ReceiveSnapshot) -> TreeReceiver:
-        """Return the receiver of an earlier attempt at this round, or start a new partial replica."""
+        """Return the receiver from an earlier attempt at this replication round. If there is none, create a receiver
+        for a new partial replica.
+        """
         token, receiver = self._incoming.get(name, ("", None))
         if receiver is None or token != request.token or not disk.is_directory(str(receiver.root)):
             partial_replica, has_base = await threads.run_sync(
@@ -353,7 +370,9 @@ class VolumeReplication:
         receiver: TreeReceiver,
         rounds: Mapping[str, ReplicationRoundParameters],
     ) -> None:
-        """Update files that the source does not know about, without transferring the unchanged data."""
+        """Update a replica when the source node does not know which files it contains. Send the source a manifest of
+        the files first, so that unchanged data is not transferred again.
+        """
         target = _build_request_target(request, {"volume": name, "manifest": 1})
         await send_manifest(self._dial, request.source, target, receiver, self._disk_threads)
         await self._receive_pass_freeing_space(request, name, receiver, rounds)
@@ -366,7 +385,9 @@ class VolumeReplication:
         receiver: TreeReceiver,
         rounds: Mapping[str, ReplicationRoundParameters],
     ) -> None:
-        """Receive a pass. If it does not fit, delete the replicas that the end of the round would delete, and try again."""
+        """Receive a copy pass. If the disk is too full, free space and try again. Space is freed by deleting the
+        replicas that would be deleted at the end of the round anyway.
+        """
 
         def free_space(storage: VolumeStorage) -> list[bool]:
             return [
@@ -418,7 +439,9 @@ def _build_request_target(request: ReceiveSnapshot, query: Mapping[str, object])
 
 
 def _is_health_probe_due(container: Mapping[str, Any] | None) -> bool:
-    """Return whether an inspected container has a probe due soon. A pause sets the status to "unhealthy" until one succeeds."""
+    """Return whether a container is waiting for a health probe that is due soon. After a pause, the engine reports the
+    container as "unhealthy" until a probe succeeds.
+    """
     if container is None or container["State"]["Status"] != "running":
         return False
     interval_ns = (container["Config"].get("Healthcheck") or {}).get("Interval") or 0  # 0 is the default of 30 s

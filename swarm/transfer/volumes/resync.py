@@ -38,7 +38,9 @@ PASS_NUMBER_BYTES_MAX = 20
 
 
 async def accept_manifest(request: HttpRequest, sender: TreeSender, limiter: trio.CapacityLimiter) -> HandlerResult:
-    """On the source, seed a sender from the manifest in a request."""
+    """On the source node, read the target's file manifest from a request, and tell `sender` which files the target
+    already has.
+    """
     reader = ManifestReader()
     while part := await request.body.receive():
         if isinstance(part, HttpRejection):
@@ -53,15 +55,17 @@ async def accept_manifest(request: HttpRequest, sender: TreeSender, limiter: tri
 
 
 async def needs_manifest(receiver: TreeReceiver, source_base: int | None) -> bool:
-    """Return whether the target has files that the source does not know about. `source_base` is None for an earlier release."""
+    """Return whether the target must send a manifest, because it has files that the source does not know about.
+    `source_base` is None if the source runs an earlier release.
+    """
     return source_base not in (None, receiver.number) and not await threads.run_sync(tree_files.is_empty, receiver.root)
 
 
 async def send_manifest(
     dial: DialPeer, source: str, target: str, receiver: TreeReceiver, limiter: trio.CapacityLimiter
 ) -> None:
-    """On the target, send the manifest of a receiver's files, and adopt the pass number in the response. Raises
-    `TreeCopyError`.
+    """On the target node, send the source a manifest of the receiver's files. Store the copy pass number from the
+    response in the receiver. Raises `TreeCopyError`.
     """
     receiver.number = 0
     async with (

@@ -13,7 +13,9 @@ from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 @wire_message("audit.submit", to="audit", at=At.LEADER, roles=NODES)
 @frozen
 class SubmitRecords(Request[None]):
-    """Commit audit records that belong to no transaction. A worker's records are attributed to that worker's operators."""
+    """Commit audit records that are not part of any transaction. Records that a worker submits are attributed to the
+    operators of that worker.
+    """
 
     records: tuple[AuditRecord, ...]
     is_retry: bool = False
@@ -26,9 +28,11 @@ class AuditBatch:
 
     records: tuple[AuditRecord, ...]
     omitted: int = 0
-    """The number of older matches beyond the query's limit."""
+    """The number of older matching records that were omitted because of the query's limit."""
     older_managers: tuple[str, ...] = ()
-    """The managers that run a version too old to support audit records. No records are stored while there are any."""
+    """The managers whose version is too old to support audit records. No records are stored as long as the cluster has
+    such a manager.
+    """
 
 
 @wire_message("audit.read", to="audit", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)

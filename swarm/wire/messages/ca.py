@@ -32,8 +32,8 @@ class IssuedCertificate:
     pem: bytes
     root_pem: bytes
     managers: tuple[str, ...] = ()
-    """The addresses (host:port) of all managers. The caller needs them because the manager that replied may be gone
-    before the caller has a session.
+    """The addresses (host:port) of all managers. The caller needs them because the manager that replied may become
+    unavailable before the caller has opened a session.
     """
 
 
@@ -63,7 +63,8 @@ class RenewCertificate(Request[IssuedCertificate]):
 @wire_message("ca.retire", to="ca", at=At.LEADER, roles=MANAGERS)
 @frozen
 class RetireCertificates(Request[None]):
-    """Revoke the calling manager's certificates that are older than the given one, which the caller has stored.
+    """Revoke all of the calling manager's certificates that are older than the given certificate. The caller has
+    already stored the given certificate.
 
     Fails with OUT_OF_DATE if another certificate has been issued since, and with PRECONDITION if a manager runs a
     version that cannot revoke certificates.

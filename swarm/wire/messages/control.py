@@ -36,11 +36,13 @@ class ServiceView:
     addresses: tuple[TaskAddress, ...] = ()
     """The service's virtual IP addresses."""
     set_aside: str = ""
-    """The reason why the service is quarantined, or empty if it is not. After a bug, the managers make no decisions
-    about a quarantined service. Only the leader knows the reason.
+    """The reason why the service is quarantined, or empty if it is not. A service is quarantined when handling it
+    triggers a bug; the managers then stop making decisions about it. Only the leader knows the reason.
     """
     keeps_failing: bool = False
-    """Whether the tasks of a slot are failing repeatedly. They run briefly between failures, so `running` is misleading."""
+    """Whether the tasks of a slot are failing repeatedly. Such tasks run briefly between failures, so the `running`
+    count can make the service look healthy.
+    """
 
 
 @frozen
@@ -55,7 +57,9 @@ class TaskView:
     name: str = ""
     """The display name, such as `web.3`, or `web.NODE` for a task of a global service."""
     set_aside: bool = False
-    """Whether the task's service is quarantined. After a bug, the managers make no decisions about a quarantined service."""
+    """Whether the task's service is quarantined. A service is quarantined when handling it triggers a bug; the managers
+    then stop making decisions about it.
+    """
     usage: TaskUsage | None = None
     """The task's resource usage, filled in by the command that displays it."""
 
@@ -70,7 +74,9 @@ class SlotExplanation:
     advice: str = ""
     """The smallest change that would let the task be placed. Empty if it is already placed."""
     nodes: tuple[str, ...] = ()
-    """The nodes that cannot run a pending task, each with the reason, closest fit first."""
+    """The nodes that cannot run a pending task, each with the reason. The nodes that come closest to meeting the task's
+    requirements are listed first.
+    """
 
 
 @frozen
@@ -97,14 +103,16 @@ class PlanLine:
 
 @frozen
 class ServiceWriteResult:
-    """The stored service, with warnings for its author. With `plan_only`, it describes what the change would do."""
+    """The result of creating or updating a service: the stored service, and warnings for the user who made the change.
+    For a dry run (`plan_only`), it describes what the change would do.
+    """
 
     service: Service
     warnings: tuple[str, ...] = ()
     plan: tuple[PlanLine, ...] = ()
     """The planned effects, ordered by slot."""
     left_out: dict[str, int] = field(factory=dict)
-    """The number of lines omitted from a long plan, by verb."""
+    """The number of lines that were omitted from a long plan, by action (`start`, `stop`, `move` or `keep`)."""
 
 
 @wire_message("control.service.create", to="control", at=At.LEADER, roles=OPERATORS)
@@ -255,7 +263,9 @@ class GetNode(Request[NodeView]):
 @wire_message("control.node.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class UpdateNode(Request[NodeView]):
-    """Replace a node's spec. Fails with PRECONDITION, giving the member counts, if a demotion would break the quorum."""
+    """Replace a node's spec. Fails with PRECONDITION if demoting the node would break the quorum; the error includes
+    the Raft member counts.
+    """
 
     id: NodeId
     version: Version
@@ -265,8 +275,8 @@ class UpdateNode(Request[NodeView]):
 @wire_message("control.node.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveNode(Request[Node]):
-    """Remove a node and reject its certificate from now on. Fails with PRECONDITION if it is a manager, or READY
-    without `force`.
+    """Remove a node and reject its certificate from now on. Fails with PRECONDITION if the node is a manager, or if it
+    is READY and `force` is not set.
     """
 
     who: str
@@ -394,11 +404,15 @@ class FollowLogs(Subscribe[LogItem]):
     since: Instant | None = None
     task_ids: tuple[TaskId, ...] = field(factory=tuple)
     joined: bool = False
-    """Whether the caller accepts several lines in one item, and long lines in pieces. See `executors.base.LogLine`."""
+    """Whether the caller accepts batched log lines: one item may hold several lines, or a fragment of a long line. See
+    `executors.base.LogLine`.
+    """
     streams: tuple[Stream, ...] = tuple(Stream)
-    """The output streams to include. Older leaders always send both."""
+    """The output streams to include. Leaders that run an older version always send both stdout and stderr."""
     is_stack: bool = False
-    """Whether `who` is a stack, whose services are all included. Older leaders look for a service with that name instead."""
+    """Whether `who` names a stack, in which case the logs of all its services are included. Leaders that run an older
+    version treat `who` as a service name instead.
+    """
     text: str = ""
     """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
 

@@ -11,7 +11,7 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 @frozen
 class StartJobRunResult:
-    """The updated job, and the number that the run has or will get."""
+    """The result of `StartJobRun`: the updated job, and the run number that has been or will be assigned to the new run."""
 
     service: Service
     number: int

@@ -14,17 +14,19 @@ from swarm.wire.registry import NODES, At, wire_message
 
 @frozen
 class CsiAssignment:
-    """A CSI volume with the inputs for its plugin. It includes only the claim that concerns the receiving node."""
+    """A CSI volume, together with the parameters that its plugin needs. Of the volume's claims, only the receiving
+    node's claim is included.
+    """
 
     volume: CsiVolume
     secrets: Labels = field(factory=dict, repr=False)
     topology: Topology = Topology()
-    """The topology of the node of the volume's first task. Set only while the volume is being created."""
+    """The CSI topology of the node that runs the first task to use the volume. Set only while the volume is being created."""
 
 
 @frozen
 class CsiAssignments:
-    """The complete set of a node's current CSI assignments. Anything that is not listed has finished."""
+    """The complete set of a node's current CSI assignments. Any earlier assignment that is no longer listed has finished."""
 
     attached: tuple[CsiAssignment, ...] = ()
     """The volumes that the node may mount."""
@@ -65,7 +67,7 @@ class ReportCsiResult(Request[None]):
 @wire_message("drivers.released", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
 class ReportVolumeReleased(Request[None]):
-    """Report that the calling node has unmounted a volume or, with `error`, why it could not."""
+    """Report that the calling node has unmounted a volume. If the unmount failed, `error` holds the reason."""
 
     volume: str
     error: str = ""

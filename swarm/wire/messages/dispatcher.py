@@ -1,4 +1,5 @@
-"""Messages from an agent to the leader's dispatcher: one session stream down, heartbeats and status reports up.
+"""Messages between an agent and the leader's dispatcher. The dispatcher sends one session stream to the agent, and the
+agent sends heartbeats and status reports.
 
 The stream starts with `SessionOpened` and a full `Assignments`, then carries changes. When it ends, the agent must open
 a new session; running tasks are not affected. A node's identity always comes from its certificate.
@@ -22,7 +23,9 @@ from swarm.wire.messages.usage import UsageSamplingTarget
 from swarm.wire.registry import NODES, At, Lane, wire_message
 
 CLONE_DETAIL_KEY = "copy_of"
-"""The error detail key that gives the location of the original node when the caller is a clone of it."""
+"""The key of the error detail that is set when the caller is a clone of another node. Its value is the location of the
+original node.
+"""
 
 MANAGER_DETAIL_PREFIX = "manager:"
 """The prefix of error detail keys that name a manager. The rest of the key is its ID, and the value is its address."""
@@ -50,15 +53,17 @@ class SessionOpened:
 @union_tag("SessionChanged")
 @frozen
 class SessionChanged:
-    """The agent's own node, the managers and the trust roots. Sent at the start and whenever one of them changes."""
+    """A session update with the agent's node object, the list of managers and the trusted root certificates. It is sent
+    when the session starts and whenever any of these changes.
+    """
 
     node: Node
     managers: tuple[ManagerAddress, ...]
     root_certificate: bytes
     tunnel_key_expiry_s: float = ClusterSettings().tunnel_key_expiry_s
     issuer: str = ""
-    """The hex SHA-256 fingerprint of the key of the root CA that must have signed the node's certificate. Older
-    managers leave it empty.
+    """The root CA that must have signed the node's certificate, identified by the hex SHA-256 fingerprint of its key.
+    Older managers leave this field empty.
     """
     measures: tuple[UsageSamplingTarget, ...] = ()
     """The services whose tasks the node must sample and report with `ReportUsage`."""
@@ -95,11 +100,13 @@ class Assignments:
     tasks: tuple[AssignedTask, ...] = ()
     removed: tuple[TaskId, ...] = ()
     networks: tuple[NetworkChange, ...] = ()
-    """Names and addresses on the networks that this node's tasks use."""
+    """The DNS names and addresses on the networks that this node's tasks use."""
     networks_left: tuple[str, ...] = ()
-    """The networks that this node's tasks no longer use. A full set also implies this for every network that it omits."""
+    """The networks that this node's tasks no longer use. When `full` is set, any network that is missing from
+    `networks` is also no longer used.
+    """
     mesh: MeshChange | None = None
-    """The routing mesh's published ports and the tasks behind them. A full set contains all of them."""
+    """The routing mesh's published ports and the tasks behind them. When `full` is set, all published ports are included."""
 
 
 SessionItem: TypeAlias = SessionOpened | SessionChanged | Assignments
@@ -161,7 +168,7 @@ class ConfirmNetworks(Request[None]):
 @wire_message("dispatcher.await_departure", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class AwaitTaskDeregistration(Request[None]):
-    """Wait until no node routes DNS names or virtual IPs to this task of the calling node.
+    """Wait until this task of the calling node has been removed from the DNS records and virtual IP backends on all nodes.
 
     This covers nodes that have a session or are still within their grace period for finding a new leader. Fails with
     NOT_FOUND if the session is unknown, or with UNAVAILABLE if the caller should retry shortly.
@@ -264,7 +271,8 @@ class FormerNodes:
 @wire_message("dispatcher.find_gone", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class FindFormerNodes(Request[FormerNodes]):
-    """Find which of these nodes the cluster has lost, removed, or dropped by restoring a backup.
+    """Find out which of the given nodes are former members of the cluster. A former member was lost, was removed, or
+    was dropped when a backup was restored.
 
     Fails with NOT_FOUND if the session is unknown.
     """

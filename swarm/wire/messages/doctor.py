@@ -29,7 +29,9 @@ class ExamineNode(Request[NodeFacts]):
 @wire_message("examiner.try_ways", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class ProbeConnectivity(Request[ConnectivityFacts]):
-    """Probe the network paths to these nodes. Packets are only sent to addresses derived from node numbers."""
+    """Probe the network paths to the given nodes. The probes go only to addresses that the receiver computes from the
+    node numbers.
+    """
 
     me: NodeNumber
     """The receiving node's number."""
@@ -39,8 +41,8 @@ class ProbeConnectivity(Request[ConnectivityFacts]):
 @wire_message("examiner.relay", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class RelayExamination(Request[NodeFacts]):
-    """Forward `ExamineNode` to a node connected to the receiving manager. Fails with NOT_FOUND if it is not connected
-    there.
+    """Forward `ExamineNode` to a node through the receiving manager. Fails with NOT_FOUND if the node is not connected
+    to that manager.
     """
 
     node_id: NodeId
@@ -81,7 +83,7 @@ class RelayServiceProbe(Request[ServiceFacts]):
 @wire_message("examiner.waits_for_key", to="examiner", at=At.MANAGER, roles=ANYONE)
 @frozen
 class ReportManagerLocked(Message):
-    """Report that the sender is the given manager and is locked.
+    """Report that the sender is a locked manager with the given node ID.
 
     The sender cannot prove its identity, because its certificate's key is sealed. The message therefore only affects
     what `swarm doctor` says about an unresponsive manager.
@@ -104,7 +106,7 @@ class ExaminationProgress:
     pairs_tried: int = 0
     """The number of node pairs whose connectivity was probed."""
     pairs: int = 0
-    """The total number of node pairs that have a network path for containers or published ports."""
+    """The total number of node pairs that are connected by an overlay network or by the routing mesh."""
     ports_tried: int = 0
     """The number of published ports that were probed, each through all nodes."""
     names_tried: int = 0

@@ -18,8 +18,8 @@ class EventBatch:
     missed: bool = False
     """Whether events between the reader's position and this batch are no longer retained."""
     index: int = 0
-    """The Raft log index up to which the reader now has all events, even if there were none. It is 0 while more batches
-    follow.
+    """The Raft log index up to which the reader has now received all events. The index advances even if there were no
+    events. It is 0 if more batches follow.
     """
     number: int = 0
     """The number of the last event within the log entry at `index`."""
@@ -28,12 +28,14 @@ class EventBatch:
 @wire_message("control.events", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class FollowEvents(Subscribe[EventBatch]):
-    """Stream cluster events until the caller cancels, starting after a position, at a time, or from now."""
+    """Stream cluster events until the caller cancels. The stream starts after a given log position, at a given time, or
+    with the next new event.
+    """
 
     after_index: int | None = None
     """The log index of the last event that the caller has received."""
     after_number: int = 0
-    """The number of the caller's last event within its log entry."""
+    """The position of the last event that the caller has received, within the log entry at `after_index`."""
     since: Instant | None = None
     until: Instant | None = None
     """The time at which the stream ends."""

@@ -29,7 +29,9 @@ class FindFile:
 @union_tag("EngineConnection")
 @frozen
 class EngineConnection:
-    """A request for a connection to the node's container engine, whose bytes are carried as input and output."""
+    """A request for a connection to the node's container engine. The connection's data is carried in the exec session's
+    input and output streams.
+    """
 
 
 ExecOperation: TypeAlias = ExecSpec | FileCopySpec | FindFile | EngineConnection
@@ -105,7 +107,9 @@ class RunExecOnNode(Subscribe[ExecOutput]):
 @wire_message("control.note_program", to="control", at=At.LEADER, roles=MANAGERS)
 @frozen
 class RecordExec(Request[None]):
-    """Record that an operator of the calling node, or a remote user, is running an exec process in a task."""
+    """Record that a user is running an exec process in a task. The user is either an operator on the calling node or a
+    remote user.
+    """
 
     task_id: TaskId
     text: str

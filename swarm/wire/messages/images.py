@@ -30,7 +30,7 @@ class ImageHolders:
     is_yours: bool = False
     """Whether the requesting node has the image too."""
     offered_name: str = ""
-    """A name under which the image was offered to other nodes. Set only if the image was not offered under the
+    """Another name under which the image was shared with other nodes. Set only if the image was not shared under the
     requested name.
     """
     may_assign_name: bool = True
@@ -54,8 +54,8 @@ class ImageSurvey:
     needed: tuple[str, ...]
     """The digests that a stored revision needs."""
     may_go: tuple[str, ...]
-    """The digests, out of those reported as `unused`, that the node may delete within the next `needs.IMAGE_DELETION_GRANT_TTL_S`
-    seconds.
+    """The digests of the images that the node may delete, a subset of those that it reported as `unused`. The
+    permission expires after `needs.IMAGE_DELETION_GRANT_TTL_S` seconds.
     """
 
 
@@ -75,15 +75,15 @@ class ImageInstructions:
     bring: tuple[str, ...] = ()
     """The images to fetch from other nodes, as names with digests."""
     forget: tuple[str, ...] = ()
-    """The digests that no revision needs."""
+    """The digests of the images that no service revision needs."""
     clean: bool = False
     """Whether to delete every image that is eligible for deletion."""
     ticket: int = 0
     """The request number that the node must include in `ReportUnusedImages`."""
     clean_all: bool = False
-    """Whether to also delete unused images that were not distributed between nodes."""
+    """Whether to also delete the unused images that swarm did not distribute between nodes."""
     removed_nodes: tuple[str, ...] = ()
-    """The IDs of all removed nodes, which the transfer port must reject. Empty if the list has not changed."""
+    """The IDs of all removed nodes, whose connections the transfer process must reject. Empty if the list has not changed."""
 
 
 @wire_message("images.follow", to="images", at=At.LEADER, roles=NODES)
@@ -121,8 +121,8 @@ class RegistryLoginReply:
 @wire_message("images.login", to="images", at=At.LEADER, roles=NODES)
 @frozen
 class GetRegistryLogin(Request[RegistryLoginReply]):
-    """Get the credentials for a registry that the calling node pulls from. Fails with DENIED if none of its tasks needs
-    them.
+    """Get the credentials for a registry that the calling node pulls from. Fails with DENIED if no task on that node
+    needs the credentials.
     """
 
     host: str
@@ -141,7 +141,9 @@ class ImageView:
     services: tuple[str, ...] = ()
     """The services and stored revisions that need the image, newest revision first, as in `web 3, 2`."""
     trouble: tuple[str, ...] = ()
-    """The nodes that failed to fetch the image, each with its error message."""
+    """The services and stored revisions that need the image. Each entry is a service name followed by its revision
+    numbers, newest first, such as `web 3, 2`.
+    """
 
 
 @wire_message("images.list", to="images", at=At.LEADER, roles=OPERATORS)
@@ -153,7 +155,9 @@ class ListImages(Request[tuple[ImageView, ...]]):
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class SpreadImage(Request[tuple[str, ...]]):
-    """Distribute an image to the named nodes, or to all nodes that can run it. Replies immediately with their names."""
+    """Distribute an image to the named nodes, or to all nodes that can run it. The reply is sent immediately and lists
+    the names of the target nodes.
+    """
 
     digest: str
     nodes: tuple[str, ...] = ()
@@ -162,7 +166,7 @@ class SpreadImage(Request[tuple[str, ...]]):
 @wire_message("images.remove", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveImages(Request[tuple[ImageView, ...]]):
-    """Delete images from all nodes that fetched them, all or nothing.
+    """Atomically delete images from all nodes that fetched them: either all of the images are deleted, or none.
 
     Fails with PRECONDITION, listing the services, if any service still needs one of the images.
     """
@@ -192,7 +196,7 @@ class PruneImages(Request[tuple[PrunableImage, ...]]):
 @wire_message("images.unused", to="images", at=At.LEADER, roles=NODES)
 @frozen
 class ReportUnusedImages(Request[None]):
-    """Report the unused images in the calling node's engine, apart from those that nodes distribute to each other."""
+    """Report the unused images in the calling node's engine, excluding the images that swarm distributes between nodes."""
 
     ticket: int
     images: tuple[PrunableImage, ...]
@@ -220,7 +224,9 @@ class PruneAllImages(Request[UnusedImages]):
 @wire_message("images.renew_login", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RenewRegistryLogin(Request[None]):
-    """Run a registry's login command on the leader now. Fails with PRECONDITION, giving the command's error."""
+    """Run a registry's login command on the leader now. If the command fails, the request fails with PRECONDITION and
+    includes the command's error.
+    """
 
     host: str
 

@@ -69,8 +69,8 @@ class InspectNetwork(Request[NetworkDetails]):
 @wire_message("networks.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveNetworks(Request[tuple[Network, ...]]):
-    """Remove these networks, all or nothing. Fails with PRECONDITION, listing the services, if any service still uses
-    one of the networks.
+    """Remove the given networks atomically. Fails with PRECONDITION if any service still uses one of the networks; the
+    error lists those services.
     """
 
     names: tuple[str, ...]

@@ -1,4 +1,6 @@
-"""Requests that a node answers about itself, sent over the local socket or by managers to its agent."""
+"""Requests that a node answers about itself. They come from clients on the local socket, or from managers that call the
+node's agent.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +53,9 @@ class NodeStatusView:
     applied_index: int = 0
     members: tuple[MemberView, ...] = ()
     notes: tuple[str, ...] = ()
-    """Warnings for operators, such as a disk that accepts no writes, or discarded logs of other members."""
+    """Warnings for operators, for example that the disk rejects writes or that the logs of other Raft members were
+    discarded.
+    """
     last_index: int = 0
     """The index of a manager's last log entry, whether committed or not.
 
@@ -71,7 +75,7 @@ class NodeStatusView:
 @wire_message("node.status", to="node", at=At.NODE, roles=ANYONE)
 @frozen
 class GetNodeStatus(Request[NodeStatusView]):
-    """Get this node's own state. Anonymous callers get it without names and addresses."""
+    """Get this node's own state. For anonymous callers, names and addresses are omitted from the reply."""
 
 
 @wire_message("node.stop", to="node", at=At.NODE, roles=LOCAL_ONLY)
@@ -111,8 +115,8 @@ class LeaveCluster(Subscribe[LeaveProgress]):
 
 @frozen
 class TaskLogLine:
-    """A line of a task's output. If the reader requested `joined`, an item may hold several lines or a piece of one
-    line; see `LogLine`.
+    """A line of a task's output. If the reader requested `joined`, an item may hold several lines or a fragment of a
+    long line; see `LogLine`.
     """
 
     task_id: TaskId
@@ -125,7 +129,9 @@ class TaskLogLine:
 
     @property
     def is_backlog_end(self) -> bool:
-        """Whether this item only marks the end of the output that existed when the reader connected."""
+        """Whether this item is an end-of-backlog marker instead of output. The backlog is the output that already
+        existed when the reader connected.
+        """
         return self.ending is LineEnd.PIECE and not self.data
 
 
@@ -141,7 +147,9 @@ class ReadLogs(Subscribe[TaskLogLine]):
 @wire_message("log_relay.read", to="log_relay", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class RelayLogs(Subscribe[TaskLogLine]):
-    """Forward `ReadLogs` to a node connected to the receiving manager. Fails with NOT_FOUND if it is not connected there."""
+    """Forward `ReadLogs` to a node through the receiving manager. Fails with NOT_FOUND if the node is not connected to
+    that manager.
+    """
 
     node_id: NodeId
     request: ReadLogs

@@ -25,7 +25,9 @@ class ClusterChanges:
     begins: bool = False
     """Whether this item starts a full snapshot, which replaces everything sent before."""
     more: bool = False
-    """Whether the next item continues this one. A reader should display them together."""
+    """Whether this update continues in the next item. If so, the reader should wait for that item and display both
+    together.
+    """
     events: tuple[ClusterEvent, ...] = ()
     """The new events, in order. An item that starts a snapshot includes the earlier events that are still known."""
     now: Instant = NEVER

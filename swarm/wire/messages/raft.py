@@ -76,7 +76,8 @@ class JoinRaft(Request[JoinRaftResult]):
 class LeaveRaft(Request[None]):
     """Remove a Raft member.
 
-    Unless `force` is set, fails with PRECONDITION, giving the member counts, if the removal would break the quorum.
+    Unless `force` is set, the request fails with PRECONDITION if the removal would break the quorum. The error includes
+    the member counts.
     """
 
     raft_id: RaftId

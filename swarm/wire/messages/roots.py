@@ -25,8 +25,8 @@ class GetRoot(Request[RootView]):
 class RotateRoot(Request[RootView]):
     """Start a root rotation, superseding any rotation in progress.
 
-    Fails with PRECONDITION, naming the nodes that run an older version, or with INVALID if the certificate cannot serve
-    as a root.
+    Fails with PRECONDITION if any nodes run an older version; the error names those nodes. Fails with INVALID if the
+    certificate cannot be used as a root CA.
     """
 
     certificate: bytes = field(default=b"", repr=False)
@@ -37,7 +37,9 @@ class RotateRoot(Request[RootView]):
     key: bytes = field(default=b"", repr=False)
     grace_s: float = DEFAULT_ROTATION_GRACE_S
     signers: tuple[str, ...] = ()
-    """The URLs of external CAs that hold the root CA's key instead of the managers."""
+    """The URLs of the external CAs that hold the root CA's private key. When external CAs are used, the managers do not
+    hold the key.
+    """
 
 
 @wire_message("root.progress", to="roots", at=At.LEADER, roles=OPERATORS)

@@ -95,9 +95,9 @@ class ReadConfig(Request[ConfigContent]):
 @wire_message("files.remove", to="files", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveFiles(Request[tuple[FileView, ...]]):
-    """Remove these secrets or configs with all their versions, all or nothing.
+    """Atomically remove the given secrets or configs, including all their versions.
 
-    Fails with PRECONDITION, listing all services that still use one.
+    Fails with PRECONDITION if any of them is still in use; the error lists the services that use them.
     """
 
     kind: FileKind

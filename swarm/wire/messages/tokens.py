@@ -12,7 +12,7 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 @frozen
 class LimitedTokenView:
-    """A limited join token without its secret, which the managers do not store."""
+    """A limited join token as shown to operators. The token's secret is not included, because the managers do not store it."""
 
     id: str
     role: Role
@@ -34,7 +34,9 @@ class CreatedToken:
 @wire_message("token.create", to="tokens", at=At.LEADER, roles=OPERATORS)
 @frozen
 class CreateToken(Request[CreatedToken]):
-    """Create a join token that expires after `expires_s`, or earlier after `uses` joins (None for unlimited)."""
+    """Create a join token that expires after `expires_s` seconds or after `uses` joins, whichever comes first. If
+    `uses` is None, the number of joins is unlimited.
+    """
 
     role: Role
     expires_s: float

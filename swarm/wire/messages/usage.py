@@ -1,4 +1,6 @@
-"""Messages about task resource usage, which nodes sample and report while a service autoscales or someone is watching."""
+"""Messages about the resource usage of tasks. Nodes sample and report usage only while a service is autoscaled or a
+client is watching its usage.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +38,10 @@ class ReportUsage(Request[None]):
 @wire_message("dispatcher.renew_lease", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
 class RenewLease(Request[None]):
-    """Renew the lease for the calling node's tasks that must never run twice.
+    """Renew the calling node's lease, which covers its tasks that must never have two instances running at once.
 
-    The lease lasts `LEASE_DURATION_S`, measured from just before this request was sent. The reply comes once a quorum has
+    The lease lasts `LEASE_DURATION_S`, measured from just before this request was sent. The reply comes once a quorum
+    has
     confirmed that the receiver is still the leader. Fails with NOT_FOUND if the session is unknown.
     """
 
@@ -49,8 +52,8 @@ class RenewLease(Request[None]):
 @wire_message("scaling.usage", to="scaling", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetUsage(Request[tuple[TaskUsage, ...]]):
-    """Get the resource usage samples of these services' tasks that are available after a short wait. Sampling then
-    continues for a while.
+    """Get resource usage samples for the tasks of the given services. The reply holds the samples that are available
+    after a short wait. The nodes keep sampling for a while afterward.
     """
 
     services: tuple[ServiceId, ...]

@@ -26,7 +26,7 @@ class UserView:
     usage: QuotaUsage | None = None
     """The resources that the user's stacks use. None if the user has no quota."""
     needs_invitation: bool = False
-    """Whether a restore or a root rotation invalidated the user's logins, and the user has not been invited again since."""
+    """Whether the user needs a new invitation because a restore or a root rotation invalidated the user's logins."""
 
 
 @frozen
@@ -56,13 +56,13 @@ class UserCertificate:
 class WriteUser(Request[Invitation]):
     """Create a user if `is_new` is set, or else change a user's permissions.
 
-    Fails with EXISTS if a new user already exists, and with NOT_FOUND if the user to change does not.
+    Fails with EXISTS if the user to create already exists, and with NOT_FOUND if the user to change does not exist.
     """
 
     name: str
     access: UserRole | None = None
-    """The user's role. None keeps the current role, or means viewer for a new user. For the other optional fields, None
-    also keeps the current value.
+    """The user's role. If None, an existing user keeps the current role and a new user becomes a viewer. The other
+    optional fields also keep their current values when they are None.
     """
     stacks: tuple[str, ...] | None = None
     has_power: bool | None = None
@@ -73,7 +73,7 @@ class WriteUser(Request[Invitation]):
     revokes: bool = False
     """Whether to revoke the user's existing certificates."""
     quota: Quota | None = None
-    """The quota that replaces the current one entirely. A quota without limits removes it."""
+    """The user's new quota, which replaces the current quota entirely. To remove the quota, pass one without any limits."""
 
 
 @wire_message("people.list", to="people", at=At.LEADER, roles=OPERATORS)

@@ -23,16 +23,18 @@ class VolumeMoveRequest:
     ticket: str = field(repr=False)
     step: VolumeMovePhase
     source: str = ""
-    """The host:port of the node that sends the data. Empty in the request to that node itself."""
+    """The address (host:port) of the node that sends the data. Empty if the request is addressed to the sending node."""
     generation: Generation | None = None
-    """The generation that the source must have as its primary. None if the source has no marker."""
+    """The expected generation of the volume: the source node must hold that generation's primary directory. None if the
+    source has no generation marker.
+    """
     successor: str = ""
-    """The token for the target's INCOMING marker. Empty if the leader does not track generations; the target then
-    writes no marker.
+    """The generation token that the target node writes into its INCOMING marker. Empty if the leader does not track
+    generations, in which case the target writes no marker.
     """
     services: tuple[ServiceId, ...] | None = None
-    """The services whose tasks the move stops. The source refuses while any other container uses the volume. None skips
-    the check.
+    """The services whose tasks the move stops. The source node refuses to send the volume while any other container
+    uses it. If None, containers are not checked.
     """
 
 
@@ -55,7 +57,7 @@ class ReplicationRequest:
     base: str = ""
     """The snapshot that the target's replica currently holds."""
     source: str = ""
-    """The host:port of the node that sends the data. Empty in the request to that node itself."""
+    """The address (host:port) of the node that sends the data. Empty if the request is addressed to the sending node."""
     generations: tuple[Generation | None, ...] = ()
     """The expected generation of each of `volumes`, as in `VolumeMoveRequest.generation`. Empty if the leader does not track
     generations.
@@ -64,8 +66,8 @@ class ReplicationRequest:
 
 @frozen
 class ReplicaFailoverRequest:
-    """The leader's request to a node to fail over volumes whose primary node is lost. The node replaces them with its
-    replicas, which are all from one snapshot.
+    """The leader's request to a node to fail over volumes whose primary node is lost. The node promotes its own
+    replicas of the volumes, which all come from the same snapshot.
     """
 
     volumes: tuple[str, ...]
@@ -80,8 +82,8 @@ class ReplicaFailoverRequest:
 
 @frozen
 class VolumeQuarantineRequest:
-    """The leader's request to a returning node to rename its old data of a volume. A replica has replaced that data in
-    the meantime.
+    """The leader's request to a node that was lost and has returned, to quarantine its outdated data for a volume by
+    renaming it. The volume failed over to a replica while the node was lost.
     """
 
     volume: str
@@ -94,8 +96,8 @@ class VolumeQuarantineRequest:
 
 @frozen
 class SupersedeRequest:
-    """The leader's request to a move's source node to mark its primary directory SUPERSEDED, provided that the
-    directory's generation has `token`.
+    """The leader's request to the source node of a volume move to mark its primary directory as SUPERSEDED. The request
+    applies only if the directory's generation token equals `token`.
     """
 
     volume: str
@@ -116,8 +118,8 @@ class PromotionRequest:
 
 @frozen
 class DirectoryDeletionRequest:
-    """The leader's request to a node to delete a directory, provided that its generation has `token` and no container
-    uses it.
+    """The leader's request to a node to delete a volume directory. The directory is deleted only if its generation
+    token equals `token` and no container uses it.
     """
 
     volume: str
@@ -140,8 +142,8 @@ class VolumeRequests:
     promotions: tuple[PromotionRequest, ...] = ()
     deletions: tuple[DirectoryDeletionRequest, ...] = ()
     measured: tuple[str, ...] = ()
-    """The volumes that are in conflict. The node's next report includes the size and last write time of their mounted
-    paths.
+    """The volumes that have conflicting data. The node's next report must include the size and last write time of each
+    volume's mounted directory.
     """
     wants_report: bool = False
     """Whether the leader accepts `ReportDirectories`. False while the leader or any other manager runs an older release."""
@@ -156,7 +158,9 @@ class FollowVolumeRequests(Subscribe[VolumeRequests]):
 @wire_message("volumes.copied", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportMoveStepDone(Request[None]):
-    """Report that the calling node has received all data for this step of a move or, with `error`, why it has not."""
+    """Report that the calling node has received all data for this step of a volume move. If the step failed, `error`
+    holds the reason.
+    """
 
     volume: str
     ticket: str = field(repr=False)
@@ -167,7 +171,7 @@ class ReportMoveStepDone(Request[None]):
 @wire_message("volumes.kept", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportReplicaStored(Request[None]):
-    """Report that the calling node has a complete replica or, with `error`, why it does not."""
+    """Report that the calling node has stored a complete replica. If replication failed, `error` holds the reason."""
 
     ticket: str = field(repr=False)
     age_s: float = 0.0
@@ -184,7 +188,9 @@ class ReportReplicaStored(Request[None]):
 @wire_message("volumes.recovered", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportReplicaFailover(Request[None]):
-    """Report that the calling node's replicas have replaced their volumes or, with `error`, why they have not."""
+    """Report that the calling node has failed volumes over to its replicas. If the failover did not succeed, `error`
+    holds the reason.
+    """
 
     moment: str
     error: str = ""
@@ -195,7 +201,7 @@ class ReportReplicaFailover(Request[None]):
 @wire_message("volumes.set_aside", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportVolumeQuarantined(Request[None]):
-    """Report that the calling node has quarantined a volume's data under `name` or, with `error`, why it could not.
+    """Report that the calling node has quarantined a volume's data under `name`. If that failed, `error` holds the reason.
 
     `name` is empty if the node had no data.
     """
@@ -220,8 +226,8 @@ class ReportDirectories(Request[None]):
 @wire_message("volumes.order_failed", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportVolumeRequestFailed(Request[None]):
-    """Report that the calling node failed to carry out one of these requests. Success is reported through
-    `ReportDirectories`.
+    """Report that the calling node failed to supersede, promote or delete a volume directory. Success is reported
+    through `ReportDirectories` instead.
     """
 
     error: str
@@ -236,7 +242,7 @@ class TaskAdmission:
 
     wait_reason: str = ""
     promotions: tuple[PromotionRequest, ...] = ()
-    """The promotions that the node must carry out before it asks again."""
+    """The volume directories that the node must promote to primary before it sends `AdmitTask` again."""
 
 
 @wire_message("volumes.admit", to="volume-moves", at=At.LEADER, roles=NODES)

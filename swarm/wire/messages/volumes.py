@@ -67,9 +67,10 @@ class MoveVolume(Request[VolumeView]):
 @wire_message("volumes.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveVolumes(Request[tuple[VolumeView, ...]]):
-    """Remove these volumes, all or nothing: forget where local ones are, and have plugins delete CSI volumes.
+    """Atomically remove the given volumes. For a local volume, the cluster only forgets its location. A CSI volume is
+    deleted by its plugin.
 
-    Fails with PRECONDITION if a service uses one.
+    Fails with PRECONDITION if a service uses any of the volumes.
     """
 
     names: tuple[str, ...]
@@ -80,7 +81,7 @@ class RemoveVolumes(Request[tuple[VolumeView, ...]]):
 @wire_message("volumes.list_directories", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListVolumeDirectories(Request[tuple[DirectoryView, ...]]):
-    """List all directories of a volume on all nodes. Reachable nodes measure theirs first."""
+    """List all directories of a volume on all nodes. Each reachable node first measures its own directories."""
 
     name: str
 
@@ -96,8 +97,8 @@ class PromoteDirectory(Request[VolumeView]):
 
     name: str
     directory: str
-    """The `DirectoryView.id` of the directory to promote or, if `is_empty` is set, the node on which to create an empty
-    one.
+    """The `DirectoryView.id` of the directory to promote. If `is_empty` is set, this field instead names the node on
+    which to create an empty directory.
     """
     is_empty: bool = False
     """Whether to start with an empty directory."""
@@ -114,7 +115,7 @@ class PruneDirectories(Request[tuple[DirectoryView, ...]]):
 
     name: str
     directories: tuple[str, ...] = ()
-    """The IDs (`DirectoryView.id`) of the directories to delete, even if they hold data that exists nowhere else. Empty
-    means all directories whose data is included in the primary directory.
+    """The IDs (`DirectoryView.id`) of the directories to delete. Directories listed here are deleted even if their data
+    exists nowhere else. An empty tuple selects all directories whose data is also in the primary directory.
     """
     is_dry_run: bool = False

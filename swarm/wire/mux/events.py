@@ -14,7 +14,7 @@ class HelloReceived(NamedTuple):
 
 
 class CallOpened(NamedTuple):
-    """The peer has opened a call. Unless it is an offer, `call` must be answered, ended or failed."""
+    """The peer has opened a call. The receiver must answer, end or fail `call`, unless it is a one-way `offer`."""
 
     call: int
     open: Open

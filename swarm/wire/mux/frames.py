@@ -34,7 +34,7 @@ FRAME_KIND_NAMES = ("hello", "open", "item", "credit", "end", "fail", "cancel", 
 # Element positions. Frames stay plain tuples because they are built and read for every message.
 FRAME_KIND_INDEX = 0
 CALL_NUMBER_INDEX = 1
-"""The position of the call number, in the frame kinds from `OPEN` to `CANCEL`."""
+"""The index of the call number within a frame. It applies to the frame kinds from `OPEN` to `CANCEL`."""
 FRAME_BODY_INDEX = 2
 """The position of the body, in `ITEM` frames and in `END` frames that have one."""
 
@@ -47,19 +47,19 @@ STREAM = 3
 CALL_KIND_NAMES = ("offer", "tell", "ask", "stream")
 
 FRAME_BATCH_BYTES = 128 * 1024
-"""The size at which a writer closes a batch. It fits two 64 KiB chunks, which halves the number of messages in a stream
-of chunks.
+"""The size, in bytes, at which a writer stops adding frames to a batch. A batch of this size holds two 64 KiB chunks,
+which halves the number of messages needed for a stream of chunks.
 """
 BODY_BYTES_MAX = 48 * 1024 * 1024
 """The maximum size of a body. A list of 100,000 tasks with their names is about 30 MB."""
 MESSAGE_BYTES_MAX = BODY_BYTES_MAX + 2 * FRAME_BATCH_BYTES
 """The maximum size of an incoming batch: one body of the maximum size, plus the other frames in the same batch."""
 REQUEST_BODY_BYTES_MAX = 2 * 1024 * 1024
-"""The maximum body size of a request to the leader, or of any message from a client. A change may take 1.5 MiB in the
-Raft log.
+"""The maximum body size of a request to the leader, or of any message from a client. For comparison, one change in the
+Raft log may be up to 1.5 MiB.
 """
 REQUEST_ENTRIES_MAX = 50_000
-"""The maximum number of entries in one list or map of a request, which costs the leader about 20 ms.
+"""The maximum number of entries in one list or map of a request. Processing this many entries takes the leader about 20 ms.
 
 Services have lower limits; see `model/rules/limits.py`.
 """
@@ -74,7 +74,9 @@ BATCH_FRAMES_MAX = 8192
 `FRAME_OVERHEAD_BYTES` of the batch size.
 """
 BATCH_LISTS_MAX = 4 * BATCH_FRAMES_MAX
-"""The maximum number of lists and maps in a batch: one each for a frame, its chain, its caller and its details."""
+"""The maximum number of lists and maps in a batch. Each frame may need four: the frame itself, its call chain, its
+original caller and its error details.
+"""
 FRAME_OVERHEAD_BYTES = 24
 """The bytes that each frame adds to the size of a batch or buffer, in addition to its body and strings."""
 ERROR_TEXT_BYTES_MAX = 16 * 1024
@@ -138,7 +140,7 @@ _FRAME_SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
 def estimate_frame_bytes(frame: Frame) -> int:
     """Estimate a frame's size in batches and buffers: the length of its bytes and strings, plus `FRAME_OVERHEAD_BYTES`.
 
-    The real size exceeds the estimate by at most the size of a chain or of error details.
+    The estimate does not include the frame's call chain or error details, so the real size can be larger by that much.
     """
     size = FRAME_OVERHEAD_BYTES
     for element in frame:

@@ -73,7 +73,8 @@ class Mux:
         self._incoming: dict[int, OpenCall] = {}
         self._held_bytes = 0
         self._pre_hello_frames: deque[Frame] = deque()
-        """The frames that may be sent before the peer's Hello arrives: our Hello, and an early GoAway."""
+        """The frames that may be sent before the peer's Hello arrives: this side's own Hello, and possibly an early GoAway.
+        """
         self._outbox: deque[tuple[int, Frame]] = deque()
         self.outbox_bytes = 0
         self._events: list[e.MuxEvent] = []
@@ -350,7 +351,7 @@ class Mux:
         self._drop_outgoing_call(call)
 
     def _ignore_frame(self, call: OpenCall | None, frame: Frame) -> None:
-        """Ignore a frame that was already in flight when it became obsolete."""
+        """Ignore a frame that no longer matters because the state changed while the frame was in transit."""
 
     # --- bookkeeping ------------------------------------------------------------------------------------------------
     def _enqueue_frame(self, size: int, frame: Frame) -> None:
@@ -387,7 +388,9 @@ class Mux:
 
 
 _FrameHandler: TypeAlias = Callable[[Mux, Any, Frame], None]
-"""A frame handler. It receives the `OpenCall` in the states of an open call, and None in all other states."""
+"""A function that handles one frame. Its second argument is the `OpenCall` if the frame belongs to an open call, and
+None otherwise.
+"""
 
 _FRAME_HANDLERS: dict[tuple[MuxState, int], _FrameHandler] = {
     # the connection

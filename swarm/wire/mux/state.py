@@ -18,8 +18,8 @@ class MuxLimits:
     outbox_bytes: int = 512 * 1024
     """The outbox size above which callers wait and offers are dropped. Four batches are enough to keep a fast link busy."""
     outbox_bytes_max: int = 128 * 1024 * 1024
-    """The outbox size at which the peer is disconnected. This hard limit is needed because replies and items are always
-    queued.
+    """The outbox size at which the peer is disconnected. This hard limit is needed because replies and stream items are
+    queued even when the outbox is full.
     """
 
 
@@ -38,7 +38,7 @@ class MuxClosed(Exception):
 
 
 class TooManyCalls(Exception):
-    """Too many outgoing calls are open on this connection, so the peer would reject another."""
+    """Too many outgoing calls are open on this connection, so the peer would reject a new call."""
 
 
 class MuxState(Enum):
@@ -59,7 +59,9 @@ class MuxState(Enum):
     THEIRS_UNUSED = "a call of the peer that is new"
 
     __hash__ = object.__hash__
-    """The identity hash. States are looked up for every frame, and `Enum.__hash__` is a slower Python-level call."""
+    """Hash by identity, for speed. A state is looked up for every frame, and the default `Enum.__hash__` is a slower
+    Python-level call.
+    """
 
 
 class OpenCall:
@@ -80,4 +82,4 @@ class OpenCall:
 
 
 STREAM_WINDOW_MAX = 65536
-"""The maximum window and credit. A peer that sends a larger value is faulty."""
+"""The maximum window size and credit of a stream, in items. A peer that sends a larger value is faulty."""

@@ -11,10 +11,10 @@ from swarm.wire.routing.link import Link
 INBOUND_LINKS_MAX = 20_000
 """The maximum number of concurrent inbound links: twice the largest planned cluster size."""
 LINKS_PER_NODE_MAX = 16
-"""The maximum number of concurrent inbound links from one node, which normally needs one or two.
+"""The maximum number of concurrent inbound links from one node. A node normally needs one or two.
 
-A link over the limit closes that node's oldest link, which is most likely dead. No node can therefore use up the
-capacity of all others.
+When a new link exceeds the limit, that node's oldest link is closed, since it is most likely dead. A single node
+therefore cannot use up the link capacity that other nodes need.
 """
 LINKS_PER_USER_MAX = 128
 """The maximum number of concurrent inbound links from one user. Each running command uses one."""
@@ -23,12 +23,14 @@ ANONYMOUS_LINKS_MAX = 256
 
 
 class AcceptedLinks:
-    """The inbound links of a node, indexed so that each additional connection of a session finds its link."""
+    """The inbound links of a node. They are indexed by session, so that each additional connection can be added to the
+    right link.
+    """
 
     def __init__(self) -> None:
         self._links: dict[tuple[Peer, str], Link] = {}
-        """The links by (role, node ID, cluster) and session. The peer is part of the key so that no node can join
-        another's session.
+        """The links, keyed by peer (role, node ID, cluster) and session. The peer is part of the key so that a node
+        cannot join another node's session.
         """
         self._links_by_peer: dict[str, dict[Link, None]] = {}
         """The links of peers with a certificate, by node id, oldest first."""

@@ -27,7 +27,9 @@ class AuditTiming(Enum):
     TRANSACTION = auto()
     """The record is part of the request's transaction."""
     BEFORE = auto()
-    """The record is committed before the request runs, because its effect is outside the store."""
+    """The record is committed before the request runs, because the request's effect is outside the store and so has no
+    transaction.
+    """
     NEVER = auto()
     """The request changes nothing and reveals no credential, so only a denial is recorded."""
 
@@ -51,7 +53,9 @@ def _format_object_names(kind: str, names: Iterable[str]) -> tuple[str, ...]:
 
 
 def _describe_store_change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> AuditOperation:
-    """Describe a change to the store. The objects' kind is the first part of the action name."""
+    """Return the audit operation for a request that changes the store. The kind of the affected objects is taken from
+    the first part of the action name.
+    """
     timing = AuditTiming.NEVER if is_dry_run else AuditTiming.TRANSACTION
     return AuditOperation(
         action, _format_object_names(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
@@ -74,8 +78,8 @@ def describe_access(action: str, *names: str, detail: str = "") -> AuditOperatio
 
 
 def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
-    """Describe what a `RunExec` does in a `task` or a `container`. The environment is omitted because it often holds
-    secrets.
+    """Return the audit operation for a `RunExec` request in a `task` or a `container`. The environment is omitted
+    because it often holds secrets.
     """
     match operation:
         case ExecSpec(command=command, user=user, privileged=is_privileged):
@@ -194,7 +198,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside
 """.split())  # noqa: SIM905  # fmt: skip
-"""The tags of messages between daemons. They are recorded only when the sender's role may not send them."""
+"""The tags of messages between daemons. Such a message is audited only if it is denied because of the sender's role."""
 
 
 def describe_request(tag: str, message: object) -> AuditOperation:

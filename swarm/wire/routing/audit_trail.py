@@ -49,8 +49,8 @@ SUBMIT_TIMEOUT_S: Final = 10.0
 RETRY_DELAY_MAX_S: Final = 8.0
 URGENT_RECORDS_BURST: Final = 200
 URGENT_RECORDS_PER_S: Final = 10.0
-"""The number of requests per second for which one user's audit records are submitted immediately. Further requests wait
-for the next regular batch instead of each causing a Raft entry.
+"""The per-user rate limit, in requests per second, for submitting audit records immediately. The records of further
+requests wait for the next regular batch, so that they do not each cause a Raft entry.
 """
 _OUTCOME_UNKNOWN_CODES: Final = frozenset({ErrorCode.TIMEOUT, ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
 
@@ -60,10 +60,10 @@ LeaderRefFinder: TypeAlias = Callable[[], Ref | None]
 
 
 def format_author(caller: Caller, local_node_id: NodeId) -> NodeId:
-    """Return the author of a request: `@anna` for a user, otherwise the node where the command ran, prefixed by the
-    login if known.
+    """Return the author to record for a request.
 
-    `local_node_id` is used for a request that arrived on this node's own socket.
+    A user is shown as `@anna`. For any other caller, the author is the node where the command ran, prefixed by the
+    login name if it is known. `local_node_id` is used for a request that arrived on this node's own socket.
     """
     if caller.role == PeerRole.PERSON.value:
         return NodeId(f"{USER_PREFIX}{caller.node_id}")
@@ -77,8 +77,8 @@ class AuditTrail:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.explain_full_log: Callable[[AuditRecord], str] | None = None
-        """A function that returns why the log has no space for a record, or an empty string. It is set on managers,
-        where users connect.
+        """A function that returns the reason why the audit log has no space for a record, or an empty string if it has
+        space. The function is set only on managers, because users connect to managers.
         """
         self._nursery = nursery
         self._node_id = NodeId("")
@@ -86,7 +86,9 @@ class AuditTrail:
         self._find_leader: LeaderRefFinder | None = None
         self._backlogs = {retention: AuditBacklog() for retention in Retention}
         self._waiters: dict[CoalescingKey, trio.Event] = {}
-        """An event for each awaited record, by backlog key. It is set after the commit, or after a failed attempt."""
+        """An event for each record that a request is waiting on, keyed by the record's coalescing key. The event is set
+        after the record is committed, or after a failed attempt.
+        """
         self._urgent_buckets = TokenBuckets(URGENT_RECORDS_BURST, URGENT_RECORDS_PER_S)
         self._urgent = trio.Event()
         """The event that triggers the next batch without waiting for the batch interval."""
@@ -100,15 +102,17 @@ class AuditTrail:
         self._node_id, self._now, self._find_leader = node_id, now, find_leader
 
     def disconnect(self) -> None:
-        """Stop recording. The Docker API outlives the node, and may still report a request after the nursery has closed."""
+        """Stop recording audit records. This is needed because the Docker API server outlives the node, and may still
+        report a request after the nursery has closed.
+        """
         self._find_leader = None
 
     # --- requests --------------------------------------------------------------------------------------------------
     def start_request(self, caller: Caller, tag: str, message: object) -> tuple[Caller, AuditOperation | None]:
         """Prepare to audit an authorized request.
 
-        Return the caller to deliver it with, and the operation to record before delivery, if any. Raises DENIED if the
-        log has no space for the caller's change.
+        Return the `Caller` to pass to the receiving actor, and the operation that must be recorded before delivery, if
+        any. Raises DENIED if the audit log has no space to record the caller's change.
         """
         if tag not in AUDIT_RULES or self._find_leader is None:
             return caller, None
@@ -120,7 +124,9 @@ class AuditTrail:
         return caller, operation if operation.timing is AuditTiming.BEFORE else None
 
     def finish_request(self, caller: Caller, tag: str, message: object, error: SwarmError | None) -> None:
-        """Record the outcome of a request, unless its transaction already contains the record or it needs none."""
+        """Record the outcome of a request. Do nothing if the request's transaction already contains the record, or if
+        the request does not need a record.
+        """
         audited = caller.audit
         if audited is not None and audited.is_committed:
             return
@@ -141,8 +147,8 @@ class AuditTrail:
             self.record_refusal(caller, operation, error)
 
     async def run(self, caller: Caller, tag: str, message: object, deliver: Callable[[Caller], Awaitable[R]]) -> R:
-        """Run and audit an authorized request from code on this node to a local actor. `deliver` sends the request to
-        the actor.
+        """Run and audit an authorized request that originates on this node and is addressed to a local actor. `deliver`
+        sends the request to the actor.
         """
         try:
             caller, first = self.start_request(caller, tag, message)
@@ -253,14 +259,18 @@ class AuditTrail:
             self._is_sending = False
 
     def _take_batch(self) -> dict[CoalescingKey, AuditRecord]:
-        """Take a batch of the oldest records. Rejections come last, so that a flood of them does not delay an exec."""
+        """Remove and return a batch of the oldest pending records. Records of rejected requests come last, so that a
+        flood of rejections does not delay an exec request that is waiting for its record.
+        """
         batch: dict[CoalescingKey, AuditRecord] = {}
         for backlog in self._backlogs.values():
             batch |= backlog.take(BATCH_RECORDS_MAX - len(batch))
         return batch
 
     async def _submit_batch(self, records: tuple[AuditRecord, ...], waiters: list[trio.Event]) -> None:
-        """Submit a batch until the leader commits or rejects it. Waiters are released after the first attempt."""
+        """Submit a batch of records, retrying until the leader commits or rejects it. The `waiters` events are set
+        after the first attempt.
+        """
         failures = 0
         while True:
             error = await self._submit_to_leader(SubmitRecords(records, is_retry=failures > 0))

@@ -50,7 +50,7 @@ class AuthorizedCall:
     veil: Callable[[Any], Any] = redact_nothing
     """The function that redacts a reply or error, removing what the sender may not see."""
     audited_caller: Caller | None = None
-    """The caller as prepared by the audit trail."""
+    """The `Caller` that `AuditTrail.start_request` returned for this call."""
 
     @property
     def caller(self) -> Caller:
@@ -63,8 +63,8 @@ class AuthorizedCall:
         return Caller(self.peer.node_id, self.peer.role.value, self.peer.cluster_id, self.address)
 
     def encode_result(self, reply: Any) -> bytes:
-        """Redact and encode a reply or stream item. If it cannot be sent, raise the `SwarmError` to send to the peer
-        instead.
+        """Redact and encode a reply or stream item. If encoding fails, raise a `SwarmError` that can be sent to the
+        peer in place of the reply.
         """
         try:
             return encode_reply(self.declared, self.veil(reply))
@@ -88,13 +88,17 @@ class LocalDelivery:
         audit: AuditTrail,
         localize: Callable[[Sequence[str]], Chain],
     ) -> None:
-        """Initialize the delivery. `localize` converts a chain of callers to this node's view of it."""
+        """Initialize the local delivery. `localize` rewrites the chain of callers in a peer's call into the form that
+        this node uses.
+        """
         self._nursery = nursery
         self._forward = forward
         self._audit = audit
         self._localize = localize
         self._queues: dict[tuple[AnyLink, LocalRef], deque[AuthorizedCall]] = {}
-        """The calls queued behind a tell that found its mailbox full, by link and actor."""
+        """The calls that are queued, by link and actor, because an earlier `tell` call is waiting for space in the
+        actor's mailbox.
+        """
 
     def deliver(self, authorized_call: AuthorizedCall, actor: LocalRef) -> None:
         """Deliver the call now, or queue it behind earlier calls from the same link."""
@@ -148,7 +152,9 @@ class LocalDelivery:
             incoming.fail(authorized_call.veil(to_peer_error(error, was_started=call.has_started)))
 
     async def _drain_queue(self, key: tuple[AnyLink, LocalRef]) -> None:
-        """Deliver tells that found the mailbox full, followed in order by the link's later messages to the same actor."""
+        """Deliver the queued calls from one link to one actor, in order. The queue starts with a `tell` call that is
+        waiting for space in the actor's mailbox.
+        """
         line, actor = self._queues[key], key[1]
         try:
             while line:

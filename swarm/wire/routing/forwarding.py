@@ -27,7 +27,9 @@ log = logging.getLogger(__name__)
 LEADER_WAIT_TIMEOUT_S = 4.0
 """Seconds that a call waits for a reachable leader. An election takes a fraction of this."""
 FORMER_LEADER_GRACE_S = 1.0
-"""Seconds to wait for a former leader to answer the calls that it accepted. A frozen one never will."""
+"""Seconds to wait for a former leader to answer the calls that it had accepted. The wait is limited because a frozen
+leader would never answer.
+"""
 RETRY_DELAY_S = 0.01
 """The initial delay between attempts to find the leader. It doubles up to `RETRY_DELAY_MAX_S`.
 
@@ -44,8 +46,8 @@ class NoLeader(SwarmError):
 
 
 def make_error_details(declaration: WireMessage) -> dict[str, str]:
-    """Return error details that name the message, for developers. The error text is for users, who know commands but
-    not messages.
+    """Return error details that identify the wire message, for developers. The error text omits the message's name,
+    because users only know the commands that they ran.
     """
     return {"message": declaration.tag}
 
@@ -199,7 +201,9 @@ class _StreamRelay:
     def __init__(self, incoming: IncomingCall) -> None:
         self.incoming = incoming
         self.begun = False
-        """Whether an item has been relayed, after which the stream cannot be restarted on another leader."""
+        """Whether a stream item has already been relayed to the caller. After that, the stream cannot be restarted on
+        another leader.
+        """
 
     async def run(self, inlet: RemoteInlet[Any]) -> None:
         """Relay items until the stream ends."""

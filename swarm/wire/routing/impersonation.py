@@ -39,7 +39,7 @@ class ImpersonatingClient:
 
     router: Router
     person: Peer
-    """A user or, with the role LOCAL, an operator who uses the Docker API on this node."""
+    """The identity to act as: either a user, or an operator (role LOCAL) who uses the Docker API on this node."""
     address: str
     """The host:port of the client's machine, or the socket that it uses."""
 
@@ -93,7 +93,7 @@ class ImpersonatingClient:
 
 @frozen(eq=False)
 class _RedactedStream(Generic[T]):
-    """A stream from which everything that the reader may not see is removed."""
+    """A stream that redacts each item, removing the data that the reader is not allowed to see."""
 
     inlet: Inlet[T]
     veil: Callable[[Any], Any]

@@ -35,13 +35,15 @@ LANE_NAMES = frozenset(lane.value for lane in Lane)
 PING_INTERVAL_S = 10.0
 """Seconds between liveness checks. A connection that has been silent since the previous check is pinged."""
 WORKER_PING_INTERVAL_S = 60.0
-"""Seconds between liveness checks on a link between a worker and a manager, where heartbeats detect failures sooner.
+"""Seconds between liveness checks on a link between a worker and a manager. The interval can be long because heartbeats
+detect failures on such links sooner.
 
-An idle connection then carries traffic every two minutes, and cloud gateways drop idle connections after four to six.
-At 10 s, pinging 5,000 workers would take a tenth of the leader's core.
+With this interval, an idle connection carries traffic every two minutes, which is often enough for cloud gateways that
+drop idle connections after four to six minutes. With a 10 s interval, pinging 5,000 workers would use a tenth of a CPU
+core on the leader.
 """
 SILENT_CHECKS_MAX = 3
-"""The number of consecutive silent checks after which a connection is considered dead."""
+"""The number of consecutive liveness checks without any incoming data after which a connection is considered dead."""
 ANONYMOUS_LINK_LIFETIME_S = 60.0
 """Seconds that a peer without a certificate has to complete all its calls."""
 ANONYMOUS_MUX_LIMITS = MuxLimits(calls=8, held_bytes=256 * 1024, outbox_bytes=64 * 1024, outbox_bytes_max=1024 * 1024)
@@ -82,7 +84,7 @@ class Link:
     ) -> None:
         self.peer = peer
         self.caller = Caller(peer.node_id, peer.role.value, peer.cluster_id, address, self.ref)
-        """The peer's identity for actors."""
+        """The peer's identity, in the form that is passed to the actors that handle its messages."""
         self.remote_address = address
         """The peer's host:port: the address that was dialed, or the source address of its first connection."""
         self.session = session
@@ -142,7 +144,7 @@ class Link:
 
     # --- lanes ------------------------------------------------------------------------------------------------------
     def connection(self, lane: Lane) -> Connection:
-        """Return the connection for a lane. Calls queue in it until it is up. Raises UNAVAILABLE."""
+        """Return the connection for a lane. Calls are queued on the connection until it is established. Raises UNAVAILABLE."""
         connection = self.connections.get(SINGLE_LANE if self.single else lane.value)
         if connection is not None:
             if connection.mux.over:
@@ -166,7 +168,8 @@ class Link:
     def handle_lane_request(self, lane: str) -> None:
         """Open the lane that the accepting side requested. The request is ignored unless this side is the dialer.
 
-        If the lane already exists, it is either being dialed, or has closed and is about to close the link.
+        Nothing needs to be done if the lane already exists: either its connection is still being dialed, or the
+        connection has closed and the whole link is about to close.
         """
         if self.dialler and not self.single and self.is_open and lane in LANE_NAMES and lane not in self.connections:
             self.connection(Lane(lane))

@@ -53,8 +53,8 @@ class Links:
         self._accepted = AcceptedLinks()
         self._dialed: dict[Link, None] = {}
         self.certificates_since: Mapping[str, float] = {}
-        """The revocation cutoffs from `Cluster.certificates_since`. Peers with an older certificate are rejected in
-        both directions.
+        """The certificate revocation cutoffs from `Cluster.certificates_since`. A peer whose certificate is older than
+        its cutoff is rejected, on both inbound and outbound links.
         """
         self._shared: dict[str, Link] = {}
         self._dialing: dict[str, trio.Event] = {}
@@ -240,8 +240,8 @@ class Links:
         return any(connection.has_unanswered_calls for link in self.all for connection in link.connections.values())
 
     async def aclose(self, reason: str) -> None:
-        """Close all links, send their peers the reason, and wait until they have closed, which takes little more than
-        `FLUSH_TIMEOUT_S`.
+        """Close all links, send their peers the reason, and wait until the links have closed. The wait is not much
+        longer than `FLUSH_TIMEOUT_S`.
         """
         links = self.all
         for link in links:

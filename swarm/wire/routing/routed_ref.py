@@ -28,7 +28,9 @@ T = TypeVar("T")
 
 
 class RoutedRef:
-    """A reference to the actor `name` that routes to the local actor, or to the leader's for leader-only messages."""
+    """A reference to the actor called `name`. Leader-only messages are routed to that actor on the leader, and all
+    other messages to the local actor.
+    """
 
     __slots__ = ("_leader", "_router", "name")
 
@@ -36,14 +38,16 @@ class RoutedRef:
         self.name = name
         self._router = router
         self._leader: RemoteRef | None = None
-        """The leader that received the last call. Offers reuse it, since they cannot wait for a link."""
+        """The leader that received the last call. `offer` reuses this reference, because it cannot wait for a link to
+        be established.
+        """
 
     def __repr__(self) -> str:
         return f"<Ref {self.name} by the router>"
 
     def offer(self, message: Message) -> bool:
-        """Send a message without waiting. Return False if it could not be queued, or if no earlier call has found the
-        leader.
+        """Send a message without waiting. Return False if the message could not be queued, or if the leader is not
+        known yet from an earlier call.
         """
         declared = get_declaration_for_actor(self.name, message)
         try:

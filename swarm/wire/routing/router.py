@@ -51,7 +51,7 @@ from swarm.wire.routing.routed_ref import RoutedRef
 log = logging.getLogger(__name__)
 
 LEADER_LINK_TIMEOUT_S = 10.0
-"""Seconds allowed for finding the leader, for calls without a deadline (streams and tells)."""
+"""Seconds to wait for a link to the leader when a call has no deadline of its own, as with `stream` and `tell` calls."""
 
 NOT_A_MANAGER_MESSAGE = (
     "this node is a worker; only managers can handle cluster-wide requests: run the command on a manager"
@@ -78,7 +78,9 @@ DENY_ALL_USERS = _DenyAllUsers()
 
 
 class Router:
-    """A node's message router. Create it with `open_router`, or directly with a nursery for calls that must wait."""
+    """A node's message router. Create it with `open_router`, or construct it directly and pass a nursery in which to
+    run the calls that have to wait.
+    """
 
     def __init__(self, nursery: trio.Nursery, entropy: Entropy) -> None:
         self.me: Peer = ANONYMOUS
@@ -144,7 +146,8 @@ class Router:
         return self._leading is not None and self._leading()
 
     def local(self, to: str) -> RoutedRef:
-        """Return a reference that routes to the local actor `to`, or to the leader's for leader-only messages.
+        """Return a reference to the actor named `to`. Leader-only messages are routed to that actor on the leader, and
+        all other messages to the local actor.
 
         Callers act with this node's ID and role, and are authorized as they would be over a link.
         """
@@ -273,10 +276,10 @@ class Router:
             incoming.fail(self.report_bug(bug, incoming.open.tag))
 
     def _record_unauthorized(self, declaration: WireMessage, link: AnyLink, refusal: SwarmError) -> None:
-        """Record a message that the peer's certificate does not allow.
+        """Add an audit record for a message that was denied because the peer's certificate does not allow it.
 
-        Routine traffic from a removed or demoted daemon is not recorded, because the daemon retries until it learns of
-        the change.
+        Routine traffic from a removed or demoted daemon is not recorded, because the daemon keeps retrying until it
+        learns of the change.
         """
         if refusal.text == LOCAL_ONLY_MESSAGE and declaration.tag in DENIALS_ONLY_TAGS:
             return  # a command tries some reads on the node first, and then falls back to the user's machine
@@ -305,8 +308,8 @@ async def open_router(entropy: Entropy) -> AsyncIterator[Router]:
 
 
 def _import_messages_and_find_declaration(tag: str) -> WireMessage | None:
-    """Import all messages, then look up a tag that was not loaded yet. Workers need all declarations to tell callers
-    who handles a message.
+    """Import all message modules, then look up a tag whose declaration was not loaded yet. Even a worker needs every
+    declaration, so that it can tell a caller which node handles a message.
     """
     import swarm.wire.messages.all  # noqa: F401
 

@@ -36,10 +36,13 @@ MASKING_KEYS_PER_BATCH = 256
 ZERO_MASKING_KEY = bytes(MASKING_KEY_BYTES)
 """The masking key that leaves a payload unchanged. Clients of earlier releases use it for every frame."""
 INTEGER_XOR_BYTES_MAX = 1024
-"""Payloads up to this size are masked as one big integer, which takes half of wsproto's time at 300 bytes but twice
-its time at 64 KiB."""
+"""The maximum size of a payload that is masked with a single big-integer XOR. That method is twice as fast as wsproto's
+masking at 300 bytes, but twice as slow at 64 KiB.
+"""
 MASK_CHUNK_BYTES = 64 * 1024
-"""Larger payloads are masked in chunks of this size, because wsproto makes several passes and copies."""
+"""The chunk size for masking large payloads. Payloads are split into chunks because wsproto makes several passes over
+the data and copies it.
+"""
 
 
 class FramingError(Exception):
@@ -112,12 +115,15 @@ class FrameParser:
         self._mask = MASK_BIT if from_client else 0
         self._limit = limit
         self._unparsed: list[bytes] = []
-        """Chunks that were fed but not parsed yet. The first one starts at a frame boundary."""
+        """The chunks that were passed to `feed` but have not been parsed yet. The first chunk starts at a frame boundary."""
         self._missing = 0
-        """A lower bound on the bytes that the current frame still lacks. Chunks are only joined once these have
-        arrived, which keeps the cost of a large frame linear."""
+        """A lower bound on the number of bytes that are still missing from the current frame. The buffered chunks are
+        joined only once that many bytes have arrived, which keeps the cost of parsing a large frame linear.
+        """
         self._fragments: bytearray | None = None
-        """The fragments of the current message, if any. A single buffer, so that empty fragments use no memory."""
+        """The fragments of the current message received so far, if any. They are collected in a single buffer, so that
+        empty fragments use no memory.
+        """
 
     def take_unparsed(self) -> bytes:
         """Remove and return the unparsed bytes, which start at a frame boundary. Do not call `feed` afterwards."""
@@ -218,7 +224,7 @@ class FrameSkipper:
         self.close_received = False
         """Whether the peer's close frame has arrived, after which the peer sends nothing more."""
         self._header = b""
-        """The start of a frame whose length is not known yet."""
+        """The first bytes of a frame header, buffered until enough has arrived to determine the frame's length."""
         self._remaining = 0
         """Bytes of the current frame that have not arrived yet."""
 

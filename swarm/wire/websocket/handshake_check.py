@@ -16,11 +16,13 @@ NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not export. Validity dates are checked elsewhere, against
 the clock port."""
 HANDSHAKE_ROUND_TRIPS = 3
-"""Round trips to run. A TLS 1.3 handshake needs two."""
+"""The number of round trips that the in-memory handshake runs. A TLS 1.3 handshake needs two."""
 
 
 def find_handshake_error(first: Credentials, second: Credentials) -> str:
-    """Return why nodes with these credentials cannot connect, trying each as the client. Return "" if both work."""
+    """Return the reason why two nodes with these credentials could not connect, or "" if they can. The handshake is
+    tried in both directions.
+    """
     return _try_handshake(first, second) or _try_handshake(second, first)
 
 

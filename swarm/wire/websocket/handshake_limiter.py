@@ -11,8 +11,9 @@ from contextlib import contextmanager
 import trio
 
 HANDSHAKE_GRACE_PERIOD_S = 1.0
-"""Once a new connection has waited this long for a slot, all handshakes older than this are canceled. A handshake
-normally takes milliseconds."""
+"""The grace period for slow handshakes, in seconds. Once a new connection has waited this long for a slot, all
+handshakes that have been running for longer than this period are canceled. A handshake normally takes milliseconds.
+"""
 
 
 class HandshakeLimiter:

@@ -42,7 +42,7 @@ HANDSHAKE_TIMEOUT_S = 10.0
 HANDSHAKES_MAX = 256
 """Limit on concurrent handshakes per port. Further connections wait in the kernel's backlog."""
 FAILED_HANDSHAKE_LINGER_S = 1.0
-"""Seconds to keep reading after a failed handshake, so that the peer gets the alert instead of a reset."""
+"""Seconds to keep reading after a failed handshake, so that the peer receives the TLS alert instead of a connection reset."""
 ACCEPT_RETRY_DELAY_S = 0.1
 """Seconds to wait after a failed accept."""
 WEBSOCKET_PATH = "/swarm/1"
@@ -71,13 +71,15 @@ class WebsocketNet:
         self._client: ssl.SSLContext | None = None
         self._anonymous = make_client_context(None, anonymous=True)
         self._handshake_queue = PassQueue()
-        """Runs incoming handshakes in order, so that the first ones finish early when thousands of nodes connect at
-        once."""
+        """The queue that runs incoming handshakes in arrival order. When thousands of nodes connect at once, the first
+        handshakes can then finish early.
+        """
         self._worker_gate = PassGate()
         """Delays reads from workers while the event loop is busy. Messages from managers are never delayed."""
         self._root_dropped = trio.Event()
-        """Set and then replaced whenever a root stops being trusted. Each accepted connection keeps the event that
-        was current at its handshake."""
+        """An event that is set, and then replaced with a new event, whenever a root CA stops being trusted. Each
+        accepted connection keeps the event that was current at its handshake.
+        """
 
     @property
     def credentials(self) -> Credentials | None:
@@ -109,7 +111,7 @@ class WebsocketNet:
 
     @property
     def _is_user(self) -> bool:
-        """Whether the credentials are a user's login, whose failures need other advice than those of a node."""
+        """Whether the credentials belong to a user rather than a node. Connection errors give different advice to users."""
         certificate = b"" if self._credentials is None else self._credentials.certificate_pem
         return bool(certificate) and parse_peer(certificate).role is PeerRole.PERSON
 
@@ -254,7 +256,7 @@ class WebsocketNet:
         *,
         task_status: trio.TaskStatus[WebsocketTransport],
     ) -> None:
-        """Perform the websocket handshake, then host the library's reader task until the transport is released."""
+        """Perform the websocket handshake, then run trio-websocket's reader task until the transport is released."""
         transport: WebsocketTransport | None = None
         failure: BaseException | None = None
         control = ControlStream(stream, is_client=is_client)
@@ -291,8 +293,9 @@ class WebsocketListener:
     def __init__(self, net: WebsocketNet, address: str) -> None:
         self.address = address
         self.failed_handshakes = 0
-        """Number of connections that failed their handshake, such as port scans, foreign certificates and plain
-        HTTP."""
+        """The number of connections whose handshake failed, for example because of a port scan, a foreign certificate
+        or a plain HTTP request.
+        """
         self._net = net
         self._limiter = HandshakeLimiter(HANDSHAKES_MAX)
         self._ready, self._accepted = trio.open_memory_channel[WebsocketTransport](0)

@@ -20,11 +20,12 @@ ByteStream: TypeAlias = trio.abc.Stream
 DEFAULT_RECEIVE_BYTES = 64 * 1024
 """Default size of a read."""
 RECEIVE_BYTES_MAX = 256 * 1024
-"""Size of a read that follows a full one, when more data is likely to be waiting."""
+"""The number of bytes to request after the previous read filled its buffer, because more data is then likely to be waiting.
+"""
 
 TCP_USER_TIMEOUT_MS = 8_000
-"""A connection is dropped when sent data stays unacknowledged for this long. Linux includes data held back by a zero
-receive window, so a peer that stops reading is dropped too.
+"""The TCP user timeout: a connection is dropped when sent data stays unacknowledged for this many milliseconds. Linux
+also counts data that is held back by a zero receive window, so a peer that stops reading is dropped too.
 
 Without this timeout, TCP's exponential backoff delays recovery: after a 14 s network outage, managers needed another 12
 s to reconnect.
@@ -39,9 +40,9 @@ class RawIO(Protocol):
         ...
 
     async def receive(self, gate: PassGate | None = None) -> bytes:
-        """Return the next bytes, or b"" at the end of the stream. This always yields to other tasks.
+        """Return the next bytes, or b"" at the end of the stream. This method always yields to other tasks.
 
-        If `gate` is given, a read from a socket waits for its turn there.
+        If `gate` is given, a read from a socket first waits until the gate lets it through.
         """
         ...
 
@@ -61,7 +62,9 @@ class StreamIO:
 
 
 class SocketIO:
-    """`RawIO` that uses a socket's file descriptor directly. Trio has already made it non-blocking."""
+    """A `RawIO` that reads and writes a socket's file descriptor directly. Trio has already put the socket in
+    non-blocking mode.
+    """
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._socket = stream.socket
@@ -136,7 +139,7 @@ class TcpStreams:
         return stream
 
     async def listen(self, host: str, port: int) -> list[trio.abc.Listener[trio.abc.Stream]]:
-        """Listen on every address of the host, or on all interfaces for an unspecified one."""
+        """Listen on every address that `host` resolves to, or on all interfaces if the host is unspecified."""
         listeners = await trio.open_tcp_listeners(port, host=host)
         for listener in listeners:
             _set_tcp_user_timeout(listener.socket)  # accepted connections inherit it

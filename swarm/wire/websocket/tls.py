@@ -80,7 +80,7 @@ def identify_peer(session: ssl.SSLObject) -> Peer:
 
 
 def has_dropped_root_ca(before_pem: bytes, after_pem: bytes) -> bool:
-    """Return whether the second bundle of trusted roots lacks a root of the first."""
+    """Return whether any trusted root certificate in `before_pem` is missing from `after_pem`."""
     if not before_pem or before_pem == after_pem:
         return False
     return not {*load_certificates(before_pem)} <= {*load_certificates(after_pem)}

@@ -38,11 +38,13 @@ class TlsStream(trio.abc.Stream):
         self.session: ssl.SSLObject = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         """The OpenSSL session, exposed for access to the peer's certificate."""
         self.gate: PassGate | None = None
-        """If set, delays reads while the event loop is busy."""
+        """An optional gate that delays reads while the event loop is busy."""
         self._send_lock = trio.StrictFIFOLock()
-        """Held by the sender that is waiting for the kernel to accept more data. Later senders queue behind it."""
+        """The lock that a sender holds while it waits for the kernel to accept more data. Later senders queue behind it."""
         self._unsent = b""
-        """Encrypted bytes that the kernel has not accepted, excluding those that the lock holder is sending."""
+        """The encrypted bytes that the kernel has not accepted yet. Bytes that the holder of `_send_lock` is currently
+        sending are not included.
+        """
         self._may_have_plaintext = False
         """Whether OpenSSL may still hold part of a record. Tracked here because asking OpenSSL releases the GIL,
         which can cost a thread switch."""
@@ -55,8 +57,9 @@ class TlsStream(trio.abc.Stream):
     async def do_handshake(self, queue: PassQueue | None = None) -> None:
         """Perform the TLS handshake. On failure, raise `trio.BrokenResourceError` with the `ssl.SSLError` as its cause.
 
-        Only the first cryptographic step waits in `queue`, which also paces the later steps. If those waited too, they
-        would queue behind every handshake that has not started, leaving hundreds half finished at once.
+        Only the first cryptographic step waits in `queue`; limiting the rate of first steps also limits the rate of the
+        later steps. If the later steps waited too, they would queue behind every handshake that has not started,
+        leaving hundreds of handshakes half finished at once.
         """
         while True:
             if queue is not None and self._incoming.pending:
@@ -183,7 +186,7 @@ class TlsStream(trio.abc.Stream):
                     self._broken = True
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt and send. Cancellation in the middle of a record breaks the stream."""
+        """Encrypt and send the data. Cancellation in the middle of a TLS record breaks the stream."""
         await trio.lowlevel.checkpoint()
         await self.send(bytes(data))
 

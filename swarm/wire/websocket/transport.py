@@ -31,12 +31,18 @@ CLOSE_TIMEOUT_S = 2.0
 """Time allowed for the closing handshake, after which the connection is closed forcefully."""
 HTTP_HEAD_END = b"\r\n\r\n"
 HTTP_HEAD_BYTES_MAX = 64 * 1024
-"""A longer HTTP head is passed to the library in full, which rejects it."""
+"""The maximum size of the HTTP header block to buffer during the handshake. A longer header block is passed unfiltered
+to trio-websocket, which rejects it.
+"""
 SWITCHING_PROTOCOLS_PREFIX = b"HTTP/1.1 101 "
 CONTROL_BACKLOG_BYTES_MAX = 64 * 1024
-"""Limit on control frames that wait for the library: about 500 of maximum size. A normal peer sends one or two."""
+"""The maximum total size of the control frames that are queued for trio-websocket. This is enough for about 500 frames
+of the maximum size; a normal peer sends one or two.
+"""
 SEND_CHECKPOINT_THRESHOLD_BYTES = 16 * 1024
-"""Sending a message of at least this size takes long enough that `send` yields to other tasks afterwards."""
+"""The message size at or above which `send` yields to other tasks afterward, because sending that much data takes a
+significant amount of time.
+"""
 ROOT_REPLACED_MESSAGE = "the cluster's root certificate was replaced"
 
 
@@ -44,28 +50,29 @@ class _ControlStreamPhase(Enum):
     """Determines which of the received bytes trio-websocket sees."""
 
     HANDSHAKE = auto()
-    """The HTTP head of the opening handshake."""
+    """trio-websocket sees only the HTTP headers of the opening handshake."""
     CONTROL_ONLY = auto()
-    """Control frames only. The transport reads the stream."""
+    """trio-websocket sees only control frames. The transport reads the TLS stream itself."""
     PASSTHROUGH = auto()
-    """Everything, because the handshake was rejected or the connection is closing."""
+    """trio-websocket sees all incoming data, because the handshake was rejected or the connection is closing."""
     DISCARD = auto()
-    """The library sees only the end of the stream, which is also reported at the peer's close frame. This phase follows
-    a protocol violation.
+    """Incoming data is discarded after a protocol violation. trio-websocket sees only the end of the stream, which is
+    reported when the connection ends or the peer's close frame arrives.
     """
 
 
 class ControlStream(trio.abc.Stream):
-    """The view of a TLS stream that trio-websocket gets: the same stream without the incoming data frames.
+    """A wrapper around a TLS stream that hides incoming data frames from trio-websocket.
 
-    It also records the error that ended the stream, which the library discards during its handshake.
+    It also records the error that ended the stream, because trio-websocket discards that error during its handshake.
     """
 
     def __init__(self, stream: TlsStream, *, is_client: bool) -> None:
         self.error: BaseException | None = None
         self.on_end: Callable[[], object] = lambda: None
         self.trailing_data = b""
-        """Bytes that arrived together with the HTTP head, and belong to the first frames."""
+        """The bytes that arrived together with the HTTP headers of the handshake, but belong to the first websocket frames.
+        """
         self._stream = stream
         self._is_client = is_client
         self._phase = _ControlStreamPhase.HANDSHAKE
@@ -76,7 +83,9 @@ class ControlStream(trio.abc.Stream):
 
     @property
     def is_read_by_library(self) -> bool:
-        """Whether the library reads the TLS stream, so that the transport must not."""
+        """Whether trio-websocket is currently the reader of the TLS stream. If so, the transport must not read from the
+        stream.
+        """
         return self._phase in (_ControlStreamPhase.PASSTHROUGH, _ControlStreamPhase.DISCARD)
 
     async def read_unfiltered(self) -> bytes:
@@ -95,14 +104,14 @@ class ControlStream(trio.abc.Stream):
         self.on_end()
 
     def queue_control_frames(self, frames: bytearray) -> None:
-        """Queue complete control frames for the library. Raise `FramingError` if too many are waiting."""
+        """Queue complete control frames for trio-websocket. Raise `FramingError` if too many are waiting."""
         if len(self._backlog) + len(frames) > CONTROL_BACKLOG_BYTES_MAX:
             raise FramingError(POLICY_VIOLATION, "pings arrive faster than they can be answered")
         self._backlog += frames
         self._wakeup.set()
 
     def start_passthrough(self, unparsed: bytes) -> None:
-        """Let the library read everything from now on, starting with `unparsed`."""
+        """Pass all incoming data to trio-websocket from now on, starting with `unparsed`."""
         self._backlog += unparsed
         self._phase = _ControlStreamPhase.PASSTHROUGH
         self._wakeup.set()
@@ -118,7 +127,7 @@ class ControlStream(trio.abc.Stream):
 
     # --- called by trio-websocket ------------------------------------------------------------------------------------
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Return the next bytes that the library may see in the current phase."""
+        """Return the next bytes that trio-websocket is allowed to see in the current phase of the connection."""
         if self._phase is _ControlStreamPhase.HANDSHAKE:
             return await self._receive_http_head()
         while self._phase is _ControlStreamPhase.CONTROL_ONLY and not self._backlog:
@@ -153,7 +162,9 @@ class ControlStream(trio.abc.Stream):
         return data[: end - before]
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send the library's output. Each call holds complete frames, so they never split one of our data frames."""
+        """Send data that trio-websocket has written. Each call contains only complete frames, so the data never ends up
+        in the middle of one of the transport's data frames.
+        """
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -177,7 +188,7 @@ class WebsocketTransport:
         masking_keys: MaskingKeys,
         root_dropped: trio.Event | None = None,
     ) -> None:
-        """Wrap an open websocket. `root_dropped` is set once the root that verified the peer may be untrusted."""
+        """Wrap an open websocket. `root_dropped` is set when the root CA that verified the peer may no longer be trusted."""
         self._root_dropped = root_dropped
         self._connection = connection
         self._stream = stream
@@ -188,7 +199,7 @@ class WebsocketTransport:
         self._parser = FrameParser(from_client=connection.is_server, limit=limit)
         self._violation: FramingError | None = None
         self.released = trio.Event()
-        """Set once the connection is no longer used, which ends its background task."""
+        """An event that is set once the connection is no longer used. Setting it ends the connection's background task."""
 
     @property
     def peer(self) -> Peer:
@@ -266,7 +277,7 @@ class WebsocketTransport:
             self._control.start_passthrough(parser.take_unparsed())
 
     async def _raise_when_closed(self) -> None:
-        """Wait until the library has seen the connection end, then raise `TransportClosed` with the reason."""
+        """Wait until trio-websocket has noticed that the connection ended, then raise `TransportClosed` with the reason."""
         try:
             while True:
                 await self._connection.get_message()

@@ -161,7 +161,9 @@ class CsiControllerCalls:
                 nursery.start_soon(self._run_and_report_call, ticket, task, self._in_flight[ticket])
 
     async def _run_and_report_call(self, ticket: str, assignment: api.CsiAssignment, scope: trio.CancelScope) -> None:
-        """Make a controller call if the leader permits it, then report the result, retrying until a leader has received it."""
+        """Make a CSI controller call if the leader permits it, then report the result. Retry the report until a leader
+        has received it.
+        """
         with scope:
             if not await self._request_permission(assignment, ticket):
                 # An earlier run of this daemon may have started the call. The leader abandons it once it has certainly
@@ -219,7 +221,9 @@ def _get_mount_root(paths: CsiMountPaths) -> str:
 
 
 def mask_secrets(text: str, secrets: Iterable[str]) -> str:
-    """Return a CSI plugin's message with the secrets that were passed to the plugin masked."""
+    """Return a CSI plugin's message with every occurrence of `secrets` masked. `secrets` are the values that were
+    passed to the plugin.
+    """
     for secret in secrets:
         text = text.replace(secret, "***") if secret else text
     return text

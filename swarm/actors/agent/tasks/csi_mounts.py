@@ -72,8 +72,8 @@ class CsiMounter:
         """The tasks whose volumes have been mounted since the daemon started."""
         self.described: tuple[CsiPluginDescription, ...] = ()
         self._tasks: api.CsiAssignments | None = None
-        """The leader's latest instructions. None until a leader has sent some, and again after a full lease period
-        without a leader.
+        """The leader's latest CSI assignments for this node. None before the first assignments arrive, and after a full
+        lease period without a leader.
         """
         self.is_leaving = False
         """Whether the node is leaving the cluster, in which case every volume is unmounted."""
@@ -246,7 +246,9 @@ class CsiMounter:
                 await news.wait()
 
     def _list_unused_mounts(self) -> list[tuple[CsiMountPaths, list[str]]]:
-        """Return the mount locations that can be unmounted, each with the names of the volumes that this releases."""
+        """Return the CSI mounts that can be unmounted. Each mount is paired with the names of the volumes that
+        unmounting it would release.
+        """
         tasks = self._tasks or api.CsiAssignments()
         known = {task.volume.id: task for task in (*tasks.attached, *tasks.released)}
         uses = frozenset(self.in_use())

@@ -29,7 +29,9 @@ class TaskFileManager:
     """
 
     kind = "files"
-    """The name used in log messages. Leftover cleanup treats this class like an executor, and executors have a `kind`."""
+    """The name of this component in log messages. It mirrors the `kind` attribute of executors, because the cleanup of
+    leftover task resources treats this class like an executor.
+    """
 
     def __init__(self, files: TaskFiles) -> None:
         self._files = files

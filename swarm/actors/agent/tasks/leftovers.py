@@ -34,8 +34,8 @@ RETRY_DELAY_S = 10.0
 """Seconds to wait before checking again when no manager responded."""
 DISPATCHER_REQUEST_TIMEOUT_S = 10.0
 FIRST_CHECK_TIMEOUT_S = 5.0
-"""The maximum time that new tasks wait for the first stray check. They wait because a stray predecessor may still be
-writing to the same volume.
+"""The maximum number of seconds that new tasks wait for the first check for stray tasks. The wait is needed because a
+stray task may still be writing to a volume that a new task will use.
 """
 LISTED_NAMES_MAX = 5
 RUNTIME_RETRY_DELAY_S = 30.0

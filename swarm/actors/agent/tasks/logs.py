@@ -25,7 +25,9 @@ from swarm.wire.messages.node import TaskLogLine
 log = logging.getLogger("swarm.logs")
 
 DRAIN_TIMEOUT_S = 2.0
-"""Seconds that readers have to receive a task's last output before the task is removed. A slower reader misses the end."""
+"""Seconds that log readers have to receive a task's last output before the task is removed. A reader that takes longer
+misses the last lines.
+"""
 
 
 class LogReaders:

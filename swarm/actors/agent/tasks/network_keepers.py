@@ -33,12 +33,12 @@ from swarm.runtime import ErrorCode, Ref, Request, Scope, SwarmError
 from swarm.wire.messages.dispatcher import Assignments, AwaitTaskDeregistration, ConfirmNetworks
 
 JOIN_TIMEOUT_S = 60.0
-"""Seconds that a task waits for its networks before it updates the reason in its status."""
+"""Seconds that a task waits for its networks before its status is updated with the reason for the delay."""
 LEAVE_TIMEOUT_S = 10.0
 DEREGISTRATION_TIMEOUT_S = 25.0
-"""The maximum time that a stopping task waits for other nodes to stop routing to it.
+"""The maximum number of seconds that a stopping task waits for other nodes to stop routing to it.
 
-They may be too busy to update their packet tables, or have a proxy that polls for tasks every 15 s.
+Another node may be too busy to update its packet tables, or may run a proxy that polls for tasks only every 15 seconds.
 """
 DEREGISTRATION_RETRY_DELAY_S = 0.5
 CONCURRENT_DEREGISTRATIONS_MAX = 4
@@ -49,7 +49,9 @@ saturate the connection between two managers.
 """
 SETTLE_TIMEOUT_S = 60.0
 PACKET_TABLE_SYNC_TIMEOUT_S = 10.0
-"""The maximum time that a stopping task waits for the local packet tables, which may be impossible to update."""
+"""The maximum number of seconds that a stopping task waits for the local packet tables to be updated. The limit is
+needed because the update may never succeed.
+"""
 
 
 class NetworkKeeper:
@@ -71,8 +73,8 @@ class NetworkKeeper:
         self._pollers = pollers or PollingClientTracker()
         self._node_id = node_id
         self._networking = networking
-        """The executor's networking support, or None if no executor has any. In that case the `networks` actor is not
-        started.
+        """The executor's networking support, or None if no executor supports networking. If None, the `networks` actor
+        is not started.
         """
         self._server = server
         self._address_of = address_of
@@ -83,8 +85,8 @@ class NetworkKeeper:
         """The agent's current session."""
         self._actor: Ref | None = None
         self._unconfirmed: tuple[SessionUp, Assignments, float] | None = None
-        """The latest assignments with network changes that have not been confirmed to the leader yet, with their
-        session and arrival time.
+        """The latest assignments whose network changes have not been confirmed to the leader yet, as a tuple of the
+        session, the assignments and their arrival time.
 
         The session is needed because sequence numbers start at 1 in each session.
         """
@@ -133,8 +135,8 @@ class NetworkKeeper:
     async def _try_confirm_network_changes(
         self, session: SessionUp, assignments: Assignments, received_at_s: float
     ) -> bool:
-        """Wait for the changes to take effect and confirm them. Return False if the packet tables or the leader did not
-        respond.
+        """Wait for network changes to take effect on this node, then confirm them to the leader. Return False if the
+        packet tables or the leader did not respond.
         """
         known = [known for change in assignments.networks if (known := self.table.get(change.name)) is not None]
         nodes = max([len(one.get_other_peers(self._node_id)) for one in known], default=0)
@@ -163,7 +165,9 @@ class NetworkKeeper:
                 await trio.sleep(DEREGISTRATION_RETRY_DELAY_S)
 
     async def _is_task_deregistered(self, task_id: TaskId) -> bool:
-        """Return True if the leader confirms the departure or is too old to track it. Return False if no leader responds."""
+        """Return True if the leader confirms that no node routes to the task anymore, or if the leader runs an older
+        version that does not track deregistration. Return False if no leader responds.
+        """
         session = self.session
         if session is None:
             return False

@@ -1,6 +1,6 @@
 """Performs the operations of one task: provides its resources, calls its executor, and computes the resulting status.
 
-An error is final only once no part of the task is running. Until then, it is treated as temporary.
+An error is treated as temporary while any part of the task may still be running, and as final only after that.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ log = logging.getLogger("swarm.task")
 MAY_STILL_RUN_MESSAGE = "the task may still be running on this node"
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
-"""The result of a task operation. None means that it succeeded with nothing to report."""
+"""The result of a task operation. None means that the operation succeeded with nothing to report."""
 
 
 @frozen
@@ -88,8 +88,8 @@ class TaskOperations:
         self._controller_workload = workload
         """The workload that the controller was created for.
 
-        Once they are known, it includes this node's part of the task's networks, and local directories in place of its
-        volumes.
+        Once the task's networks and volumes are ready, the workload includes this node's part of each network, and
+        local directories in place of the volumes.
         """
 
     def create_controller(self) -> None:
@@ -162,7 +162,8 @@ class TaskOperations:
     async def _provide_resources(self, controller: Controller, last_error: str) -> Controller:
         """Provide the task's files, volumes and networks, and return the controller to use.
 
-        This is repeated before the start, because a power failure may have removed them since the task was prepared.
+        This method runs again before the task starts, because a power failure may have removed these resources since
+        the task was prepared.
         """
         if self._workload.files_dir:
             await self._ports.files.write_files(self._workload)

@@ -60,16 +60,16 @@ STOP_BACKOFF_MAX_S = 5.0
 Until the stop succeeds, a task that was replaced while its runtime was unresponsive runs alongside its replacement.
 """
 WAIT_CALL_RECOVERY_PERIOD_S = 5.0
-"""Seconds after which a retried `wait` call on a task is assumed to be working again. This is safe because a `wait`
-call that hits a temporary error fails immediately.
+"""Seconds that a retried `wait` call must run without error before the task is considered to be monitored again. A
+`wait` call that hits a temporary error fails immediately, so a call that lasts this long is working.
 """
 STOP_SIGNAL_DELAY_S = 1.0
-"""Seconds to wait before sending the stop signal, once no node routes to the task. This lets clients that have already
-resolved its name connect.
+"""Seconds to wait before sending the stop signal, once no node routes to the task. The delay gives clients that have
+already resolved the task's address time to connect.
 """
 SUPERVISOR_CRASHES_MAX = 3
-"""The number of supervisor crashes after which the task is failed, on the assumption that it triggers a bug in its
-executor.
+"""The number of supervisor crashes after which a task is marked as failed. Repeated crashes suggest that the task
+triggers a bug in its executor.
 """
 
 
@@ -128,14 +128,14 @@ class TaskActor(Actor):
         is_being_removed: bool = False,
         has_dependencies: bool = False,
     ) -> None:
-        """Initialize the supervisor. `has_dependencies` is true if the managers let the task start only once other
-        services are up.
+        """Initialize the supervisor. `has_dependencies` is true if the task depends on other services, which must be up
+        before the managers let the task start.
         """
         self.workload = workload
         self.status = status
         self.desired = desired
         self._reported = status
-        """The last status that this instance knows the reporter to have."""
+        """The last task status that this supervisor knows the reporter has received."""
         self._ports = ports
         self._operations = TaskOperations(workload, ports)
         self._crashes = crashes
@@ -257,7 +257,9 @@ class TaskActor(Actor):
         return step
 
     def _start_operation(self, step: TaskStep | None) -> None:
-        """Start the operation for `step` unless it is already running, canceling any other. None means removing the task."""
+        """Start the operation for `step` unless it is already running, and cancel any other running operation. If
+        `step` is None, the operation removes the task.
+        """
         if self._run is not None and self._run.step == step:
             return
         if self._run is not None:
@@ -286,7 +288,9 @@ class TaskActor(Actor):
             self.call_later(pause + WAIT_CALL_RECOVERY_PERIOD_S, self._clear_wait_error, run)
 
     def _compute_stop_delay_s(self) -> float:
-        """Return the delay before the stop signal. If it is zero, the stop does not wait for other nodes either."""
+        """Return the number of seconds to wait before sending the stop signal. Zero also means that the task is stopped
+        without waiting for other nodes to stop routing to it.
+        """
         with suppress(ValueError):  # Only older managers accept an invalid value for this label.
             if (chosen_s := parse_stop_delay_s(self.workload.spec.labels)) is not None:
                 return chosen_s

@@ -46,9 +46,9 @@ class KnownTask:
     """
     is_being_removed: bool = False
     was_over: bool = False
-    """Whether the managers already considered the task finished when this node first received it.
+    """Whether the task was already marked finished when the managers first sent it to this node.
 
-    If so, anything that its executor holds for it comes from an earlier run that left no record.
+    If so, any resources that the executor holds for the task come from an earlier run that left no record.
     """
 
     @property
@@ -78,7 +78,9 @@ class PersistedTasks:
     _gone: set[TaskId] = field(factory=set)
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Collection[TaskId] = ()) -> None:
-        """Persist the assignment now, or leave it to `catch_up` if the write fails. A new task carries a status."""
+        """Persist the assigned and removed tasks. If the write fails, the changes stay pending until `catch_up` writes
+        them. Each new task in `tasks` includes its status.
+        """
         if not self.problem:
             try:
                 await self.store.assign(tasks, removed)
@@ -116,7 +118,9 @@ class AgentTasks:
     ) -> None:
         self.known: dict[TaskId, KnownTask] = {}
         self.ports: SupervisorDependencies | None = None
-        """The supervisors' dependencies, or None until their scope is open. No task is assigned or removed before then."""
+        """The supervisors' dependencies, or None until the supervisors' scope is open. No task is assigned or removed
+        while this attribute is None.
+        """
         self._record = PersistedTasks(store)
         self.workload_of = workload_of
         self._fell_behind = on_write_failure
@@ -156,7 +160,8 @@ class AgentTasks:
     def accounts_for(self, containers: Collection[TaskId], mounted_task_ids: Collection[TaskId]) -> bool:
         """Return True if `list_volumes_in_use` covers the volumes of all the given containers.
 
-        After the task store has been lost or rolled back, it does not until each container has been adopted or removed.
+        If the task store has been lost or rolled back, the result is False until each container has been adopted or
+        removed.
         """
         for known in map(self.known.get, containers):
             if known is None or known.was_over:

@@ -17,5 +17,7 @@ class StartGate(Protocol):
     """The admission check that runs before a task is prepared, and again before it is started."""
 
     async def admit(self, workload: Workload, *, is_starting: bool) -> None:
-        """Raise `NotAdmitted` unless the task has no local volumes, is already running, or may use its volumes as they are."""
+        """Check that the task may start with the data currently in its local volumes, and raise `NotAdmitted` if not.
+        The check always passes for a task that has no local volumes or is already running.
+        """
         ...

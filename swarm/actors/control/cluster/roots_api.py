@@ -71,9 +71,10 @@ class RootsApi(OperatorApiActor):
     async def _issue_trial_certificates(
         self, cluster: Cluster, new_root: roots.NewRootCa, signers: tuple[str, ...]
     ) -> list[Credentials]:
-        """Issue trial certificates under the new root: one from each external CA, or one with the managers' key.
+        """Issue trial certificates under the new root CA: one from each external CA, or a single certificate signed
+        with the key that the managers hold.
 
-        This exposes a misconfiguration before any node depends on the new root.
+        The trial exposes a misconfiguration before any node depends on the new root CA.
         """
         entropy, now = self._manager.entropy, self._clock.now()
         after = evolve(cluster, root_certificate=new_root.certificate, root_key=new_root.key, rotation=None)
@@ -123,7 +124,7 @@ def check_trial_certificate(
 
 
 async def stream_root_rotation(store: Ref, clock: Clock, sink: Sink[api.RootView]) -> None:
-    """Send the root and the rotation progress whenever they change, until the rotation is complete."""
+    """Stream the root CA's status and the rotation progress whenever they change, until the rotation is complete."""
 
     async def describe(view: StoreView) -> api.RootView:
         return roots.build_root_view(view)

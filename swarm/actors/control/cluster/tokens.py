@@ -19,7 +19,9 @@ from swarm.runtime.turn import Turn
 from swarm.wire.messages.tokens import CreatedToken, CreateToken, LimitedTokenView, ListTokens, RemoveTokens
 
 TOKENS_MAX = 200
-"""The maximum number of limited join tokens. They are all stored in the cluster object, which is rewritten on each use."""
+"""The maximum number of limited join tokens. All such tokens are stored in the cluster object, which is rewritten
+whenever a token is used.
+"""
 TOKEN_USES_MAX = 10_000
 TOKEN_LIFETIME_MIN_S = 10.0
 TOKEN_LIFETIME_MAX_S = 365 * 86400.0
@@ -28,7 +30,9 @@ TOKEN_LIFETIME_MAX_S = 365 * 86400.0
 def create_token(
     view: StoreView, request: CreateToken, now: Instant, entropy: Entropy
 ) -> tuple[Transaction, LimitedTokenView, str]:
-    """Return the transaction that adds a limited join token, the token's limits, and the token string."""
+    """Create a limited join token. Return a tuple of the transaction that stores the token, the token's limits, and the
+    token string.
+    """
     cluster = require_cluster(view)
     if not TOKEN_LIFETIME_MIN_S <= request.expires_s <= TOKEN_LIFETIME_MAX_S:
         raise SwarmError(ErrorCode.INVALID, "--expires must be between 10 seconds and 365 days")
@@ -53,7 +57,7 @@ def create_token(
 def remove_tokens(
     view: StoreView, ids: tuple[str, ...], now: Instant
 ) -> tuple[Transaction, tuple[LimitedTokenView, ...]]:
-    """Return the transaction that removes the tokens, and views of the removed tokens."""
+    """Build the transaction that removes limited join tokens. Return it together with a view of each removed token."""
     cluster = require_cluster(view)
     present = list_valid_tokens(cluster.limited_tokens, now)
     gone = {_find_token(present, id).id for id in dict.fromkeys(ids)}

@@ -57,22 +57,23 @@ _RESUMABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
 
 
 _LogPositions: TypeAlias = dict[tuple[TaskId, Stream], tuple[Instant, float]]
-"""The position in each task's stream: the timestamp of the newest forwarded line, and how many lines had that timestamp.
+"""The position in each task's log stream: the timestamp of the newest forwarded line, and the number of lines with that
+timestamp.
 
-The count is infinite at the timestamp where a tail started.
+When only the tail of a log was requested, the count is infinite for the timestamp at which the tail starts.
 """
 
 
 @define
 class _LogTarget:
-    """The tasks that a log subscription covers: those of a service, those of a stack, or a single task."""
+    """The tasks that a log subscription covers: all tasks of a service, all tasks of a stack, or a single task."""
 
     service_id: ServiceId | None
     task_id: TaskId | None
     stack: str = ""
     asked: set[TaskId] = field(factory=set)
     over: trio.Event = field(factory=trio.Event)
-    """Set when readers should stop waiting for lost nodes."""
+    """An event that is set when the log readers should stop waiting for unreachable nodes to return."""
 
     async def list_tasks(self, view: StoreView) -> Collection[Task]:
         """Return all tasks that the subscription currently covers, yielding to the event loop along the way."""
@@ -203,9 +204,10 @@ class LogBroker(Actor):
     def _iter_log_streams(
         self, view: StoreView, node_id: NodeId, read_request: ReadLogs
     ) -> Iterator[AbstractAsyncContextManager[Inlet[TaskLogLine]]]:
-        """Yield the streams to try for a node's logs: its direct connection, or else one through each other manager.
+        """Yield the candidate streams for reading a node's logs. If the node is connected to this manager, yield the
+        direct stream. Otherwise yield one relayed stream for each of the other managers.
 
-        Yield nothing for a node that is down. If its host hangs, the connection can stay open for minutes without a
+        Yield nothing for a node that is down, because the connection to a hung host can stay open for minutes without a
         reply.
         """
         node = view.node(node_id)
@@ -224,7 +226,7 @@ class _NodeLogReader:
     """A reader of one node's task logs for one subscription."""
 
     ways: Callable[[ReadLogs], Iterator[AbstractAsyncContextManager[Inlet[TaskLogLine]]]]
-    """A function that yields the streams to try, in order."""
+    """A function that yields the candidate streams for reading the node's logs, in the order in which to try them."""
     where: str
     is_gone: bool
     """Whether the node has left the cluster and so will never send anything."""
@@ -232,13 +234,13 @@ class _NodeLogReader:
     request: FollowLogs
     sink: Sink[LogItem]
     over: trio.Event
-    """Set when the reader should stop waiting for a lost node."""
+    """An event that is set when the log reader should stop waiting for an unreachable node to return."""
     source: LogMergeSource
     sent: _LogPositions = field(factory=dict)
 
     async def run(self) -> None:
-        """Forward the node's logs. After an interruption, resume each task separately, since each stopped at a
-        different line.
+        """Forward the node's logs. After an interruption, resume each task's log separately, since each log was cut off
+        at a different line.
         """
         if self.is_gone:
             self.source.mark_live()
@@ -286,7 +288,9 @@ class _NodeLogReader:
         return {output: self.sent[output] for output in outputs if output in self.sent}
 
     async def _forward_task_logs(self, names: dict[TaskId, str], options: LogOptions) -> str:
-        """Forward the logs of the given tasks. Return the reason if they were interrupted, or "" if they ended."""
+        """Forward the logs of the given tasks. If the stream is interrupted, return the reason. If it ends normally,
+        return an empty string.
+        """
         before = self._get_positions(names)
         has_received = False
         for lines_of in self.ways(ReadLogs(tuple(names), options)):
@@ -329,10 +333,11 @@ def _count_complete_lines(line: TaskLogLine) -> int:
 
 
 def _strip_sent_lines(line: TaskLogLine, sent_positions: _LogPositions) -> TaskLogLine | None:
-    """Return the part of an item that was not forwarded before the stream was resumed, or None if all of it was.
+    """Remove the lines that were already forwarded from an item of a resumed log stream. Return the rest of the item,
+    or None if nothing is left.
 
-    A resumed stream repeats the lines with the last timestamp. The counts in `sent_positions` are decremented as these are
-    skipped.
+    A resumed stream repeats the lines with the last timestamp. The counts in `sent_positions` are decremented as the
+    repeated lines are skipped.
     """
     output = line.task_id, line.stream
     at, left = sent_positions.get(output, (line.at, 0))

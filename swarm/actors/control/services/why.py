@@ -34,7 +34,9 @@ from swarm.plan.volumes.explain import find_volume_loss
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
 NODE_LINES_MAX = 20
-"""The maximum number of lines about unsuitable nodes, chosen to fit on a screen. The closest fits come first."""
+"""The maximum number of output lines about nodes that cannot run a task, chosen to fit on a screen. The nodes that come
+closest to qualifying are listed first.
+"""
 _REPORTED_UPDATE_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
 
 ExplanationCache: TypeAlias = "dict[tuple[RevisionNumber, NodeId], PendingExplanation | None]"
@@ -46,9 +48,10 @@ SCALING_DECISIONS_SHOWN_MAX = 5
 def explain_service_tasks(
     view: StoreView, service: Service, now: Instant, quarantine_message: str = ""
 ) -> ServiceExplanation:
-    """Explain a service's live tasks by slot or, if it has none, the newest task in each slot.
+    """Explain the placement of a service's live tasks, slot by slot. If the service has no live tasks, explain the
+    newest task in each slot instead.
 
-    `quarantine_message` is the quarantine message: which planners are skipping the service, and why.
+    `quarantine_message` says which planners are skipping the service, and why.
     """
     tasks = view.tasks_of_service(service.id)
     shown = [task for task in tasks if task.is_live] or _find_newest_per_slot(service, tasks)
@@ -77,7 +80,9 @@ def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Itera
 
 
 def _explain_missing_tasks(view: StoreView, service: Service, nodes_with_task: set[NodeId]) -> Iterator[str]:
-    """Yield the reasons why nodes have no task of a global service, starting with the nodes that come closest to fitting."""
+    """Yield the reasons why some nodes run no task of a global service, starting with the nodes that come closest to
+    qualifying.
+    """
     verdicts = explain_spec_placement(view, service.spec, service.id).nodes
     absent = [verdict for verdict in verdicts if verdict.node_id not in nodes_with_task]
     for verdict in absent[:NODE_LINES_MAX]:
@@ -88,7 +93,9 @@ def _explain_missing_tasks(view: StoreView, service: Service, nodes_with_task: s
 
 
 def _describe_unreachable_node(view: StoreView, task: Task) -> str:
-    """Return a note if the task's node is down or disconnected, so that its state may be stale. Otherwise return ""."""
+    """Return a warning that the task's state may be stale if its node is down or disconnected. Otherwise return an
+    empty string.
+    """
     node = view.node(task.node_id)
     if node is None or node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
         return ""
@@ -150,7 +157,9 @@ def _group_nodes_by_obstacle(evaluations: Iterable[NodeEvaluation]) -> tuple[str
 def add_scaling_notes(
     explanation: ServiceExplanation, view: StoreView, service: Service, usages: UsageTracker
 ) -> ServiceExplanation:
-    """Return the explanation with the latest autoscaling decisions and the autoscaler's current assessment added."""
+    """Add the latest autoscaling decisions and the autoscaler's current assessment to a service explanation, and return
+    the result.
+    """
     rules = service.spec.autoscale
     steps = list_scale_steps(view, service.id)[:SCALING_DECISIONS_SHOWN_MAX]
     if rules is None:

@@ -41,8 +41,8 @@ from swarm.wire.messages.overview import ClusterChanges
 
 STORE_WATCH_REQUEST = WatchStore(EVENT_KINDS)
 SERVICE_TASKS_PER_STREAM_ITEM_MAX = 2_000
-"""The maximum total number of tasks that the services in one stream item may have. A service with more tasks gets an
-item of its own.
+"""The maximum combined task count of all services in one stream item. A service that exceeds this limit is sent in a
+separate item.
 """
 BATCH_INTERVAL_S = 0.2
 """Seconds over which changes are batched into one stream item. A shorter interval would not be noticeable."""
@@ -115,7 +115,8 @@ def build_change_items(
     *,
     is_initial: bool = False,
 ) -> Iterator[ClusterChanges]:
-    """Yield the current state of the dirty objects in stream items of limited size. All but the last have `more` set.
+    """Yield the current state of the dirty objects in stream items of limited size. Every item except the last has its
+    `more` flag set.
 
     The view may advance between two items. Anything that changes then is marked dirty again and sent later.
     """
@@ -225,14 +226,18 @@ async def follow_cluster(
 
 
 class _NonStoreChangeTracker:
-    """A tracker for changes that the store does not report: manager status, quarantine, and services that stop failing."""
+    """A tracker for changes that produce no store event: changes in manager status, changes in quarantine, and services
+    that stop failing.
+    """
 
     def __init__(self, quarantine: QuarantineRegistry) -> None:
         self._quarantine = quarantine
         self._members: dict[NodeId, tuple[bool, bool]] = {}
         self._services: frozenset[str] = frozenset()
         self._failing_until: dict[str, Instant] = {}
-        """The time at which each failing service stops counting as failing, unless another task fails."""
+        """For each failing service, the time at which it will no longer be considered failing, provided that no other
+        task fails first.
+        """
 
     def record_sent(self, item: ClusterChanges) -> None:
         """Record which services an outgoing item reports as failing."""

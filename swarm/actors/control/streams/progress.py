@@ -31,16 +31,18 @@ T = TypeVar("T")
 
 STORE_WATCH_REQUEST = WatchStore(frozenset(Kind) - {Kind.CLUSTER})
 STORE_WATCH_WINDOW = 256
-"""The number of committed store batches by which a progress stream may fall behind before the stream has to restart."""
+"""The maximum number of committed store batches that a progress stream may lag behind. A stream that lags further has
+to restart.
+"""
 IDLE_TO_WORK_RATIO = 9
 """The pause after each progress check, as a multiple of the time the check took.
 
 A client that waits for a service with 100,000 tasks must not keep the leader busy.
 """
 STABLE_PERIOD_AFTER_FAILURE_S = UpdateConfig().monitor_s
-"""Seconds that tasks must stay up to count as converged, once a task has failed.
+"""Seconds that a service's tasks must stay up after a task failure before the service is considered converged.
 
-Without this, a task that crashes after two seconds would count as converged.
+Without this period, a service whose task crashes after two seconds would be considered converged.
 """
 STABLE_PERIOD_GROWTH_FACTOR = 1.5
 """The factor by which a replacement task must outlast the failed task before the service counts as converged.
@@ -50,7 +52,7 @@ Without this, a task that always crashes just after the stability period would c
 TASK_REJECTION_GRACE_S = 5.0
 """Seconds for which nodes must keep rejecting a task before the service is reported as stalled.
 
-The period is short because only a brief registry outage would resolve by itself.
+The period is short because a rejection resolves by itself only if its cause is a brief registry outage.
 """
 RECHECK_INTERVAL_S = 0.25
 """Seconds between checks of state that changes with time alone, such as an update's monitor period."""
@@ -96,8 +98,8 @@ async def follow_service(
 
 
 class StableConvergenceFilter:
-    """A filter that reports convergence only after a stability period. Completed jobs and stopped services converge at
-    once.
+    """A progress filter that reports a service as converged only after its tasks have stayed up for a stability period.
+    Completed jobs and stopped services are reported as converged immediately.
 
     The stability period starts when the newest task started. Tasks that an update has already monitored, or that remain
     after scaling down, are therefore not watched again. If a task fails during the wait, its replacements must stay up
@@ -108,12 +110,14 @@ class StableConvergenceFilter:
         self._stable_period_s = stable_period_s
         self._since: float | None = None
         self._last_uptime_s = 0.0
-        """Seconds for which all tasks stayed up before the service last stopped being converged."""
+        """Seconds that all tasks stayed up during the service's previous period of convergence."""
         self._known_failed_task: TaskId | None = None
-        """The last failed task that was already known when the wait started."""
+        """The most recent task that had already failed when the client started waiting."""
 
     def evaluate(self, progress: ServiceProgress, now_s: float, steady_s: float = 0.0) -> ServiceProgress:
-        """Return the progress to report. `now_s` is monotonic time, and all tasks have been running for `steady_s` seconds."""
+        """Return the progress to report. `now_s` is the current monotonic time. `steady_s` is the number of seconds for
+        which all tasks have been running.
+        """
         if self._since is not None and not progress.converged:
             self._last_uptime_s = now_s - self._since
         if self._known_failed_task is None:
@@ -185,8 +189,8 @@ async def stream_progress(
     is_final: Callable[[T], bool],
     watch_request: WatchStore = STORE_WATCH_REQUEST,
 ) -> None:
-    """Stream the result of `describe` for the latest state whenever it changes, until `is_final` returns True for the
-    result.
+    """Stream progress updates, which `describe` computes from the latest cluster state. Send an update whenever the
+    result changes, and stop once `is_final` returns True for it.
 
     `is_relevant` selects the store events that can change the result.
     """

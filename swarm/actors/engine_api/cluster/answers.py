@@ -42,7 +42,9 @@ T = TypeVar("T", bound=HasId)
 ENCODE_BATCH_SIZE = 100
 """The number of list items to encode without yielding. A batch blocks the event loop for a few milliseconds."""
 CHUNK_BYTES = 256 * 1024
-"""The target size of a response chunk. Chunks are large because the fixed cost of each equals that of sending 100 kB."""
+"""The target size of a response chunk. Chunks are large because the fixed overhead per chunk is about the same as the
+cost of sending 100 kB.
+"""
 CACHED_BYTES_MAX = 32 * 1024 * 1024
 """The size of the largest list response that is cached: about 20,000 services with long labels."""
 VERSION_DIGITS_MAX = 20
@@ -86,7 +88,9 @@ async def _stream_chunks(items: Sequence[T], encode: Callable[[T], bytes]) -> As
 
 
 class ListResponseCache(Generic[T]):
-    """A cache of the last list response, valid while its items are unchanged. Many clients poll every few seconds."""
+    """A cache of the last list response, valid while the listed items are unchanged. The cache helps because many
+    clients poll every few seconds.
+    """
 
     def __init__(self) -> None:
         self._items: Sequence[T] = ()
@@ -147,7 +151,7 @@ def wrap_json_handler(handler: Callable[[HttpRequest, Any], Awaitable[HandlerRes
 
 
 def parse_bool_parameter(request: HttpRequest, name: str) -> bool:
-    """Parse a boolean query parameter. Raises INVALID for any other value."""
+    """Parse a boolean query parameter. Raise INVALID if the value is not a valid boolean."""
     value = request.get_query_value(name)
     if value not in _TRUE_VALUES | _FALSE_VALUES:
         raise SwarmError(

@@ -31,28 +31,34 @@ NOT_A_MANAGER_MESSAGE = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this "
     "command on a manager node or promote the current node to a manager."
 )
-"""Docker's own error message, kept verbatim because clients match on its beginning."""
+"""Docker's error message for a node that is not a manager. It is kept verbatim because clients match on its beginning."""
 
 MANAGER_STARTING_MESSAGE = "this manager is still starting: try again in a moment"
 
 operator_login: ContextVar[str] = ContextVar("swarm_docker_login", default="")
-"""The OS user behind the local connection that this task serves. Empty for root or an unknown user."""
+"""The OS user who opened the local connection that the current Trio task serves. Empty for root or an unknown user."""
 
 
 @frozen
 class ClusterClient:
-    """This node's client for the cluster. Its methods raise `SwarmError`, which is mapped to the HTTP status."""
+    """This node's client for the cluster. Its methods raise `SwarmError`, whose code is later mapped to an HTTP status."""
 
     node: NodeContext
     find_manager: Callable[[], ManagerContext | None]
     next: Callable[[], trio.Event]
-    """A function that returns an event that is set when this host's node identity changes. See `DockerApi.changed`."""
+    """A function that returns a `trio.Event`. The event is set the next time this host's node identity changes. See
+    `DockerApi.changed`.
+    """
     present: Callable[[], ClusterClient]
     """A function that returns the client for the host's current node, after the node identity has changed."""
     continue_alone: Callable[[], None]
-    """A function that restarts this node as the only manager of a new cluster that keeps the current cluster's state."""
+    """A function that restarts this node as the only manager of a new cluster. The new cluster keeps the current
+    cluster's state.
+    """
     person: ImpersonatingClient | None = None
-    """The user on whose behalf requests are sent, or None for a local operator, who has the rights of this node's socket."""
+    """The user on whose behalf requests are sent, or None for a local operator. A local operator has all the
+    permissions that access to this node's socket grants.
+    """
     filter_view: Callable[[StoreView], StoreView] = lambda view: view
     """A function that returns the part of a view that the user (`person`) may see."""
 
@@ -75,7 +81,9 @@ class ClusterClient:
         return self.manager
 
     async def view(self) -> StoreView:
-        """Return a linearizable view: everything that was committed before this call and that the client may see."""
+        """Return a linearizable view of the cluster state. The view includes all changes committed before this call,
+        filtered to what the client may see.
+        """
         return self.filter_view(
             await (await self._wait_for_manager()).store.ask(ReadBarrier(), timeout_s=REQUEST_TIMEOUT_S)
         )
@@ -104,7 +112,7 @@ class ClusterClient:
 
     @property
     def _client(self) -> ImpersonatingClient:
-        """The client that sends messages under the identity of the current HTTP request's sender."""
+        """The client that sends messages on behalf of whoever made the current HTTP request."""
         if self.person is not None:
             return self.person
         login = operator_login.get()

@@ -29,8 +29,8 @@ class CsiVolumeHandlers(ClusterHandlers):
         yield Route("DELETE", "/volumes/{name}", self.remove)
 
     async def _find_volume(self, request: HttpRequest) -> CsiVolume:
-        """Return the CSI volume that the request specifies by name or by full ID (`number`). Raises NOT_FOUND if there
-        is none.
+        """Return the CSI volume that the request specifies by name or by full ID (the volume's `number` field). Raise
+        NOT_FOUND if there is no such volume.
         """
         who = request.parameters["name"]
         volumes = (await self._cluster.view()).volumes.of_drivers

@@ -51,7 +51,9 @@ async def _generate_lines(
 
 
 def _convert_visible_events(events: Iterable[ClusterEvent], user: User | None) -> Iterable[ApiEvent]:
-    """Convert events to Docker's format, dropping user events, which Docker lacks. `user` is None for an admin."""
+    """Convert cluster events to Docker's format. Events about users are dropped because Docker has no such event type.
+    `user` is None for an admin.
+    """
     if user is not None:
         events = [filter_object(user, event) for event in events if is_visible_event(user, event)]
     return convert_events([event for event in events if event.subject != EventSubject.USER])

@@ -44,7 +44,7 @@ class _LogOutputFormat:
     framed: bool
     service_id: str
     about: Task | None
-    """The task that notices are attributed to, since clients expect every line to have a task."""
+    """The task to which notices about the log stream are attributed, since clients expect every line to belong to a task."""
 
 
 class LogHandlers(ClusterHandlers):

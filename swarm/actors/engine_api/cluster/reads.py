@@ -47,15 +47,17 @@ from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 from swarm.wire.routing.audit_rules import describe_access
 
 SUPPORTED_RUNTIMES = {"container": True, "plugin": False, "attachment": False}
-"""The values of Docker's `runtime` filter, each mapped to whether any service can match it. To Docker clients, all
-services run containers.
+"""The valid values of Docker's `runtime` filter, each mapped to whether any service can match it. All services are
+presented to Docker clients as having the `container` runtime.
 """
 TASK_STATES_BY_NAME = {state.name.lower(): state for state in TaskState}
 MEMBERSHIPS_BY_NAME = {membership.name.lower(): membership for membership in Membership}
 
 
 class ClusterHandlers:
-    """The base class of all handler groups. Write handlers also start by reading the objects that a request names."""
+    """The base class of all groups of cluster request handlers. The write handlers derive from it too, because they
+    start by reading the objects that a request names.
+    """
 
     def __init__(self, cluster: ClusterClient) -> None:
         self._cluster = cluster
@@ -227,7 +229,9 @@ class ReadHandlers(ClusterHandlers):
         return json_response([*filter(None, made)])
 
     async def inspect_network(self, request: HttpRequest) -> HandlerResult:
-        """Return one network. Clients also look up Docker's predefined networks before they create a service on them."""
+        """Return one network. Docker's predefined networks are included, because clients look them up before creating a
+        service that uses them.
+        """
         who, scope = request.parameters["id"], request.get_query_value("scope")
         if scope == "swarm" and (name := find_predefined_network(who)):
             return json_response(render_predefined_network(name))

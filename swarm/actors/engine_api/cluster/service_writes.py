@@ -126,10 +126,11 @@ class ServiceWriteHandlers(ClusterHandlers):
 
 
 def _can_leader_restore_hidden_fields(view: StoreView) -> bool:
-    """Return True if every manager can restore the hidden parts of an update. An older leader would erase them.
+    """Return True if every manager can restore the spec fields that were hidden from an update's author. A leader that
+    runs an older version would erase those fields.
 
-    Restoring the hidden parts on this node is only a fallback. It puts hidden names into the request, and the leader's
-    errors may quote any name that a request contains.
+    Restoring the hidden fields on this node is only a fallback. Doing so puts hidden names into the request, and the
+    leader's errors may quote any name that a request contains.
     """
     return not list_older_managers(view, ACCESS_CONTROL_VERSION)
 
@@ -154,7 +155,9 @@ def _derive_name_from_image(spec: ServiceSpec) -> str:
 
 # --- registry credentials ------------------------------------------------------------------------------------------
 def _parse_credentials(request: HttpRequest) -> str:
-    """Return the credentials in the `X-Registry-Auth` header, or "" if there are none, which clients send as `{}`."""
+    """Return the registry credentials in the `X-Registry-Auth` header, or an empty string if there are none. Clients
+    send `{}` to mean no credentials.
+    """
     text = request.header("X-Registry-Auth")
     try:
         login = json.loads(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))) if text else {}
@@ -164,7 +167,9 @@ def _parse_credentials(request: HttpRequest) -> str:
 
 
 def _get_previous_credentials(view: StoreView, service: Service, source: str) -> str:
-    """Return the previous spec's registry credentials if the client asked for them, or "" to keep the current ones."""
+    """Return the registry credentials of the previous spec if the client asked for them. Otherwise return an empty
+    string, which keeps the current credentials.
+    """
     if source not in ("", "spec", "previous-spec"):
         raise SwarmError(
             ErrorCode.INVALID, f"invalid registryAuthFrom {truncate_input(source)}: must be spec or previous-spec"

@@ -38,7 +38,8 @@ def make_object_index(view: object) -> ObjectIndex:
 class VisibleView:
     """The subset of the `StoreView` interface that the handlers use, filtered for one user's request.
 
-    It deliberately does not delegate other attributes: a handler that reads a new table fails until it is added here.
+    This class deliberately does not delegate other attributes to the underlying view. A handler that reads a new table
+    therefore fails until the table is added here.
     """
 
     def __init__(self, unfiltered: StoreView, user: User) -> None:
@@ -127,9 +128,11 @@ class _UserFilteredIndex(ObjectIndex):
         self._visible = view
 
     def find_file(self, kind: FileKind, name_or_id: str) -> ClusterFile:
-        """Find a secret or config, raising DENIED for the full ID of a hidden secret.
+        """Find a secret or config by name or ID. Raise DENIED if `name_or_id` is the full ID of a secret that the user
+        may not see.
 
-        A name or ID prefix could be guessed, so for those a hidden secret is reported as not found.
+        If such a secret is requested by name or ID prefix, it is reported as not found instead, because names and
+        prefixes can be guessed.
         """
         user = self._visible.user
         for file in self._visible.unfiltered.files.all():

@@ -88,7 +88,8 @@ class WriteHandlers(ClusterHandlers):
         return json_response({"Id": derive_network_id(created.network), "Warning": warnings}, 201)
 
     async def prune_networks(self, request: HttpRequest) -> HandlerResult:
-        """Remove unused networks, except those in the `used` query parameter, which have containers on this node.
+        """Remove unused networks. The networks listed in the `used` query parameter are kept, because they have
+        containers on this node.
 
         Standalone containers may use an attachable network on any node, so attachable networks are kept if there are
         other nodes.
@@ -179,8 +180,8 @@ class WriteHandlers(ClusterHandlers):
         return HttpRejection(409, "swarm is not locked")
 
     async def init_swarm(self, request: HttpRequest, body: object) -> HandlerResult:
-        """Handle `docker swarm init --force-new-cluster`, used after losing the other managers. Respond once the node
-        restarts.
+        """Handle `docker swarm init --force-new-cluster`, which recovers a cluster that has lost its other managers.
+        Respond once the node restarts.
         """
         fields = JsonField(body).fields()
         if not fields["ForceNewCluster"].switch():
@@ -209,7 +210,7 @@ class WriteHandlers(ClusterHandlers):
         return HttpRejection(503, ALREADY_IN_SWARM_MESSAGE)
 
     async def leave(self, request: HttpRequest) -> HandlerResult:
-        """Leave the cluster. Respond once this host has left and can join another one."""
+        """Leave the cluster. Respond once this host has left and is ready to join another cluster."""
         left = self._cluster.next()
         node = self._cluster.node.router.find_local_actor("node")
         if node is None:
@@ -264,7 +265,9 @@ class _FileWriteHandlers(ClusterHandlers):
         return json_response({"ID": derive_file_id(created)}, 201)
 
     async def update(self, request: HttpRequest, body: object) -> HandlerResult:
-        """Replace the labels of a secret or config. New content, which Docker would reject, is rolled out to its consumers."""
+        """Replace the labels of a secret or config. Unlike Docker, also accept new content, and roll it out to the
+        services that use the secret or config.
+        """
         file = (await self._load_index()).find_file(self._kind, request.parameters["id"])
         if parse_version_parameter(request, self._kind.value) != file.version:
             raise SwarmError(ErrorCode.OUT_OF_DATE, f"{self._kind} {file.name} was changed in the meantime")

@@ -57,7 +57,9 @@ class _ExecInstance:
     """An exec instance, and the request that authorized it."""
 
     owner: tuple[str, Instant]
-    """The user's name and creation time. A later user of the same name does not inherit the instance."""
+    """The name and creation time of the user who created the exec instance. The creation time keeps a later user with
+    the same name from inheriting the instance.
+    """
     request: RunExec
 
 
@@ -94,7 +96,9 @@ class UserApiDispatcher:
     """The cluster client that acts on this user's behalf."""
 
     async def handle_request(self, request: HttpRequest) -> HandlerResult:
-        """Authorize and handle a request. A denial is audited, and its message says which role is required."""
+        """Authorize and handle a request. If the request is denied, the denial is written to the audit log, and the
+        error message names the required role.
+        """
         answer: HandlerResult | None = check_api_version(request.version)
         if answer is None:
             try:
@@ -155,7 +159,9 @@ class UserApiDispatcher:
     async def _handle_container_request(
         self, request: HttpRequest, pattern: str, view: StoreView, user: User
     ) -> HandlerResult:
-        """Handle a request about a task's container. The engine gets the ID of the container that was authorized."""
+        """Handle a request about a task's container. The forwarded request addresses the container by ID, so the engine
+        acts on exactly the container that was authorized.
+        """
         elsewhere, name = self.programs.elsewhere, unquote(request.path.split("/")[2])
         task = await elsewhere.find_task(name)
         if task is None:
@@ -222,7 +228,7 @@ class UserApiDispatcher:
 async def _inspect_and_filter_object(
     engine: EngineBackend, request: HttpRequest, filter_json: Callable[[Any], Any]
 ) -> HandlerResult:
-    """Return the visible part of the engine's description of an object."""
+    """Ask the engine to inspect an object, and return only the part of the response that the user may see."""
     got = await engine.ask("GET", await engine.negotiate_target(request))
     if not isinstance(got, EngineResponse):
         return got

@@ -1,7 +1,7 @@
 """The `docker` actor on every node: tunnels the connections of Docker clients on users' own machines.
 
 As with exec, each connection is a bidirectional stream: the subscription's items go to the client, and the session's
-input comes from it. Connections end with the user's link, which is closed when their permissions change
+input comes from the client. Connections end with the user's link, which is closed when the user's permissions change
 (`manager/admission.py`).
 """
 
@@ -100,7 +100,9 @@ class DockerEndpoint(Actor):
         return UserApiDispatcher(peer, front, self._exec_registry, record_exec_in_background, cluster)
 
     async def _record_exec(self, request: RecordExec) -> None:
-        """Record an exec process in the background, as `swarm exec` does, so that exec also works without a leader."""
+        """Record an exec process in the same way as `swarm exec`. The record is written in the background, so that exec
+        also works without a leader.
+        """
         try:
             await self._node.router.local("control").ask(request, timeout_s=RECORD_EXEC_TIMEOUT_S)
         except SwarmError as error:

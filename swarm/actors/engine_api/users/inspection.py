@@ -19,7 +19,9 @@ from swarm.model.users import User, owns_name
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 
 VisibilitySchema: TypeAlias = "Mapping[str, VisibilitySchema] | Callable[[Any], Any] | None"
-"""The visible keys of an object, a function that filters the value, or None to show all of it."""
+"""A description of which parts of a JSON value a user may see. It is either a mapping from each visible key to its
+schema, a function that filters the value, or None to show the whole value.
+"""
 
 
 def _build_schema(keys: str, /, **nested: VisibilitySchema) -> dict[str, VisibilitySchema]:
@@ -112,7 +114,9 @@ def filter_container_inspection(user: User, spec: ServiceSpec | None, container:
 
 
 def _list_hidden_names(user: User, spec: ServiceSpec | None) -> list[str]:
-    """Return the names of the spec's secrets that the user may not see, longest first because one may contain another."""
+    """Return the names of the spec's secrets that the user may not see. The longest names come first, because one name
+    may be a substring of another.
+    """
     if spec is None:
         return []
     names = {use.name for use in spec.task.files if not is_visible_file(user, use)}

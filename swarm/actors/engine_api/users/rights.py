@@ -144,7 +144,9 @@ def get_required_role(method: str, path: str) -> UserRole:
 
 
 def authorize_route(user: User, method: str, path: str) -> RouteRule | None:
-    """Authorize a request and return its route rule, or None for an admin. Raises DENIED naming the required role."""
+    """Authorize a request and return its route rule, or None if the user is an admin. If the user lacks the required
+    role, raise DENIED with a message that names the role.
+    """
     if path in LOCAL_ONLY_PATHS:
         raise SwarmError(
             ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": "run the command on that host, as a local user"}

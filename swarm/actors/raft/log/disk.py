@@ -20,7 +20,9 @@ WRITE_RETRY_DELAY_S = 1.0
 
 
 class RaftLogWriter:
-    """The log writer of one Raft member. Its fields change only between event loop task steps, never concurrently."""
+    """The log writer of one Raft member. Its fields are never modified concurrently, because they change only between
+    the steps of event loop tasks.
+    """
 
     def __init__(
         self,
@@ -32,8 +34,8 @@ class RaftLogWriter:
     ) -> None:
         self._store = store
         self._offer_written = offer
-        """The callback that reports durable Readys in order, called outside any task. It returns False if the mailbox
-        is full, in which case `tell` is used instead.
+        """The callback that reports `Ready` objects, in order, once they are durable. It is called outside any Trio
+        task. It returns False if the member's mailbox is full, in which case `tell` is used instead.
         """
         self._tell_written = tell
         self._on_write_failed = on_write_failed
@@ -78,7 +80,7 @@ class RaftLogWriter:
         self._start_next_batch()
 
     def mark_processed(self, count: int) -> None:
-        """Record that the member has processed `count` written Readys."""
+        """Record that the member has processed `count` of the `Ready` objects that were written to disk."""
         self._pending_count -= count
         if not self._pending_count:
             self._idle.set()
@@ -103,7 +105,9 @@ class RaftLogWriter:
                 self._wake.set()
 
     def _merge_queued_writes(self) -> LogBatch | None:
-        """Move all queued Readys into the batch. Return the merged write, or None if there is nothing to write."""
+        """Move all queued `Ready` objects into the current batch. Return their writes merged into one `LogBatch`, or
+        None if there is nothing to write.
+        """
         self._batch = (*self._batch, *self._waiting)
         self._waiting.clear()
         writes = [
@@ -133,8 +137,8 @@ class RaftLogWriter:
 
     # --- blocking slow path ----------------------------------------------------------------------------------------
     async def run(self) -> None:
-        """Run the background job that handles the blocking cases. It exits only after the log store has finished any
-        write in progress.
+        """Run the background job that handles the writes that have to block. The job exits only after the log store has
+        finished any write in progress.
         """
         try:
             while True:
@@ -149,7 +153,9 @@ class RaftLogWriter:
                 await self._store.wait_for_writes()
 
     async def _finish_batch(self) -> None:
-        """Complete a batch whose write needs several steps, failed, or could not be reported because the mailbox was full."""
+        """Complete a batch in the background job. The job takes over if the write needs several steps, if the write
+        failed, or if the member's mailbox was too full to receive the result.
+        """
         while not self._durable:
             error, self._error = self._error, None
             try:

@@ -23,11 +23,13 @@ from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
 
 APPLY_BATCH_BYTES = 6 * 1024
-"""The size of entry data at which a message to the store is considered full; its last entry may exceed it. A new task
-takes 28 bytes, so this is at most 250 changes, or 1 ms of work.
+"""The amount of entry data, in bytes, at which a message to the store is considered full. The last entry may push the
+message over this size. A new task takes 28 bytes, so a full message holds at most 250 changes, or 1 ms of work.
 """
 REFILL_RETRY_DELAY_S = 0.05
-"""Seconds to wait before retrying a refill when a snapshot from the leader has arrived but is not yet on disk."""
+"""Seconds to wait before trying again to repopulate a restarted store. A retry is needed when a snapshot from the
+leader has arrived but is not on disk yet.
+"""
 
 
 @frozen
@@ -69,16 +71,18 @@ class StoreFeed:
         self._saved_snapshot = saved_snapshot
         """The snapshot that was on disk at startup, kept for the first store that attaches."""
         self._queue: deque[tuple[ApplyEntries | InstallSnapshot, Index, tuple[Entry, ...]]] = deque()
-        """The messages that did not fit in the store's mailbox, as (message, through, entries). A waiting job, if any,
-        is sending the first one.
+        """The messages that did not fit in the store's mailbox, as (message, last log index, entries) tuples. If a send
+        job is running, it is waiting to deliver the first message.
         """
         self._send_job: trio.CancelScope | None = None
         self.given: Index = 0
-        """The highest index that has been applied or is in the store's mailbox."""
+        """The highest log index that the store has applied or has waiting in its mailbox."""
 
     @property
     def store(self) -> Ref | None:
-        """The store, or None if none is attached or it is being refilled."""
+        """A reference to the store, or None if no store is attached or the store is still being repopulated from a
+        snapshot.
+        """
         return None if self._refilling else self._store
 
     def attach(self, store: Ref) -> None:
@@ -171,7 +175,7 @@ class StoreFeed:
         await self._host.ref.tell(StoreAccepted(store, last_index, entries))
 
     def on_accepted(self, message: StoreAccepted) -> None:
-        """Dequeue the message that the store has accepted, and offer it the following ones."""
+        """Dequeue the message that the store has accepted, and try to deliver the remaining queued messages."""
         # Ignore a notification from a job that belongs to an earlier store or queue.
         if message.store is not self._store or not self._queue or self._queue[0][1] != message.through:
             return

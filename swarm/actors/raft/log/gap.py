@@ -30,7 +30,9 @@ class RaftLogGapTracker:
         self.kind = recovered.gap
         """Whether entries were possibly or certainly lost. NONE once the log is complete again."""
         self._differs_at = 0
-        """The value of `differs_at` that was last logged."""
+        """The most recently logged value of `differs_at`, which is the index of the first locally committed entry that
+        the leader lacks.
+        """
         self._last_acknowledged = recovered.acknowledged
         """The last index that the log is known to have contained."""
 
@@ -52,7 +54,9 @@ class RaftLogGapTracker:
         return ""
 
     def check(self) -> None:
-        """Update the gap state, and log any change in whether the leader lacks entries that are committed here."""
+        """Update the record of lost log entries. Also log a message when the leader is found to lack entries that this
+        member has committed, and when that condition ends.
+        """
         if self._raft.differs_at != self._differs_at:
             self._differs_at = self._raft.differs_at
             log.error("%s", self.problem or "the leader now has all of this manager's committed entries")

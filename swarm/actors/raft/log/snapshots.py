@@ -31,8 +31,10 @@ log = logging.getLogger(__name__)
 LOG_BYTES_MAX = 64 * 1024 * 1024
 """The in-memory log size at which the log is compacted regardless of the snapshot interval."""
 LARGE_SNAPSHOT_BYTES = 1024 * 1024
-"""The snapshot size above which the next snapshot waits until the in-memory log is as large as the snapshot (paper 7).
-Otherwise 10,000 small writes per second would rewrite a large state every second. This keeps snapshots from costing
+"""The snapshot size above which snapshots are taken less often. After a snapshot this large, the next snapshot waits
+until the in-memory log has grown to the same size (Raft paper, section 7).
+
+Otherwise 10,000 small writes per second would rewrite a large state every second. The rule keeps snapshots from costing
 more disk bandwidth than the log.
 """
 ENCODE_TIMEOUT_S = 300.0
@@ -92,7 +94,7 @@ class RaftSnapshotter:
         self._pending_requests: list[ChunkRequest] = []
         self._loading = False
         self._unreadable = False
-        """True if the saved snapshot is corrupt. A new one replaces it as soon as the log has grown at all."""
+        """True if the saved snapshot is corrupt. If so, a new snapshot is taken as soon as the log has any new entry."""
         self._jobs: dict[str, trio.CancelScope] = {}
 
     def _start_job(self, name: str, function: Callable[..., Awaitable[None]], *args: Any) -> None:
@@ -129,13 +131,15 @@ class RaftSnapshotter:
             self._start_job("encode", self._encode_snapshot, store)
 
     def _is_compaction_blocked(self, new_entry_count: Index) -> bool:
-        """Return True if a snapshot would free nothing, because a member that is receiving the last one needs all
-        entries after it.
+        """Return True if taking a new snapshot would not free any log entries. That is the case while another member is
+        receiving the previous snapshot, because that member needs all later entries.
         """
         return new_entry_count < COMPACTION_RETAINED_ENTRIES_MAX and bool(self._raft.snapshots_in_transfer)
 
     def on_installed(self, snapshot: RaftSnapshot) -> None:
-        """Record the size of a snapshot installed from the leader, as an estimate for this member's next one."""
+        """Record the size of a snapshot installed from the leader, as an estimate of the size of this member's next
+        snapshot.
+        """
         self._size_bytes = sum(map(len, snapshot.chunks))
 
     async def _encode_snapshot(self, store: Ref) -> None:
@@ -212,7 +216,8 @@ class RaftSnapshotter:
         await self._host.ref.tell(SnapshotLoaded(snapshot))
 
     def on_loaded(self, message: SnapshotLoaded) -> None:
-        """Send the chunks that were waiting for this snapshot. Transfers of an older snapshot restart with this one.
+        """Send the chunks that were requested while the snapshot was being loaded. Any transfer of an older snapshot
+        restarts with the loaded snapshot.
 
         If the snapshot is unreadable, transfers pause until the chunks are requested again after an election timeout.
         """

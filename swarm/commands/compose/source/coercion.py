@@ -1,7 +1,7 @@
 """Predicts how Docker Compose converts an unquoted value that YAML reads as a number, a boolean or a date.
 
-swarm keeps such values as written, and warns where the two differ: Docker Compose turns `RELEASE: 1.10` into 1.1 and
-`UMASK: 022` into 18.
+swarm keeps such values as written, and warns if Docker Compose would change them. For example, Docker Compose turns
+`RELEASE: 1.10` into 1.1 and `UMASK: 022` into 18.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ _INTEGER_PATTERN = re.compile(r"[-+]?(?:0[xX][0-9a-fA-F]+|0b[01]+|0o[0-7]+|0[0-7
 _FLOAT_PATTERN = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?\Z")
 _DATE_PATTERN = re.compile(r"\d{4}-\d{1,2}-\d{1,2}(?:(?:[Tt]|[ \t]+)\d{1,2}:\d\d:\d\d\S*)?\Z")
 _NUMBER_LENGTH_MAX = 400
-"""The maximum length of a string that is parsed as a number. No program needs a longer one, and Python refuses to parse
-thousands of digits.
+"""The maximum length of a string that is parsed as a number. No program needs longer numbers, and Python refuses to
+parse numbers with thousands of digits.
 """
 _NON_SCIENTIFIC_EXPONENTS = range(-4, 6)
 """The decimal exponents for which Go formats a float without scientific notation."""

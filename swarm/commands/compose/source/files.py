@@ -160,8 +160,8 @@ class _ComposeLoader:
         environment: Mapping[str, str],
         include_chain: tuple[str, ...],
     ) -> Value:
-        """Load the files of one `include` entry, which has its own directory and variables, into a tree with absolute
-        paths.
+        """Load the files of one `include` entry, and return them as a tree with absolute paths. Each entry has its own
+        base directory and variables.
         """
         named = _list_source_texts(entry.get(SourceText("project_directory")))
         directory = make_absolute(named[0], source.directory, environment) if named else dirname(paths[0])
@@ -197,9 +197,9 @@ class _ComposeLoader:
         resolved: dict[str, Value],
         extends_chain: tuple[tuple[str, str], ...],
     ) -> Value:
-        """Return a service of `source` merged on top of the one it extends.
+        """Return a service from `source`, merged on top of the base service that it extends.
 
-        `extends_chain` lists the (file, service) pairs that extend this one, to detect cycles.
+        `extends_chain` lists the (file, service) pairs that extend this service. It is used to detect cycles.
         """
         service = services[SourceText(name)]
         if name in resolved:
@@ -265,7 +265,7 @@ def _list_source_texts(value: Value) -> list[SourceText]:
 
 
 def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
-    """Fill in the `environment` entries of an included file that have no value, using that file's variables."""
+    """Fill in an included file's valueless `environment` entries from that file's variables."""
     services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
     if not isinstance(tree, dict) or not isinstance(services, dict):
         return tree

@@ -15,13 +15,15 @@ from swarm.commands.compose.source.text import MergeTag, SourceText, Value
 _LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config"})
 """The keys whose lists are replaced instead of appended to. `config` holds a network's addresses."""
 MAPPING_OR_LIST_KEYS = frozenset({"environment", "labels", "sysctls", "options", "driver_opts"})
-"""The keys whose mappings may be written as lists of `NAME=VALUE`. A bare name has no value, even if an earlier file
-gives it one.
+"""The keys whose mappings may also be written as lists of `NAME=VALUE` items. An item without `=` has no value, even if
+an earlier file sets a value for that name.
 """
 _STRING_OR_LIST_KEYS = frozenset({"env_file", "tmpfs", "dns", "dns_search", "dns_opt"})
 """The keys whose lists may be written as a single item."""
 _HOSTS_KEY = "extra_hosts"
-"""The key that is merged as a list even when written as a mapping, since a name may have several addresses."""
+"""The `extra_hosts` key. Its entries are merged as a list even when written as a mapping, because a hostname may have
+several addresses.
+"""
 _DRIVER_KEY = SourceText("driver")
 
 
@@ -68,7 +70,9 @@ def apply_merge_tags(base: Value, override: Value) -> Value:
 
 
 def finalize_merge(value: Value, key: str = "") -> Value:
-    """Remove the keys tagged `!reset`, and keep only the last of any list items that have the same target."""
+    """Finish a merge by removing the keys tagged `!reset`. If several list items have the same target, keep only the
+    last item.
+    """
     if isinstance(value, dict):
         return {name: finalize_merge(item, name) for name, item in value.items() if name.tag is not MergeTag.RESET}
     if isinstance(value, list):
@@ -78,7 +82,9 @@ def finalize_merge(value: Value, key: str = "") -> Value:
 
 # --- lists ---------------------------------------------------------------------------------------------------------
 def _deduplicate(items: list[Value], key: str) -> list[Value]:
-    """Remove duplicate items. When items replace each other, the last one is kept, at the position of the first."""
+    """Remove duplicate list items. If several items have the same merge key, keep the last item's value at the first
+    item's position.
+    """
     name_of = _MERGE_KEY_GETTERS.get(key)
     found: dict[object, Value] = {}
     for at, item in enumerate(items):
@@ -123,7 +129,9 @@ def _convert_to_name_mapping(value: Value) -> Value:
 
 # --- which items replace each other --------------------------------------------------------------------------------
 _MergeKey: TypeAlias = "tuple[str, ...] | None"
-"""The identity of a list item: a later item replaces an earlier one with the same identity. None never replaces anything."""
+"""The key that identifies a list item during a merge. A later item replaces an earlier item with the same key. An item
+whose key is None replaces nothing.
+"""
 
 
 def _get_volume_key(value: Value) -> _MergeKey:

@@ -31,7 +31,9 @@ _UNQUOTED_KEYS = frozenset({
     "published", "privileged", "read_only", "stdin_open", "tty", "init", "nocopy", "external", "internal", "attachable", "soft",
     "hard", "value", "pids", "ulimits",
 })  # fmt: skip
-"""The keys with numeric or boolean values. `docker stack` rejects quotes there, even if the value came from a variable."""
+"""The keys whose numeric or boolean values are printed without quotes. `docker stack` rejects quoted values for these
+keys, even if the value came from a variable.
+"""
 _NUMBER_OR_BOOLEAN_PATTERN = re.compile(r"\d+(\.\d+)?\Z|true\Z|false\Z")
 
 
@@ -43,7 +45,9 @@ def escape_variables(tree: Value) -> Value:
 
 
 def to_yaml(tree: Value) -> str:
-    """Serialize a tree as it was written, adding quotes where other tools would read a number or a boolean."""
+    """Serialize a tree to YAML, keeping scalars as they were written. Add quotes to strings that other tools would
+    misread as a number or a boolean.
+    """
     return yaml.dump(_adjust_quotes(tree), Dumper=_VerbatimDumper, sort_keys=False, allow_unicode=True, width=100)
 
 

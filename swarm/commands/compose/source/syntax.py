@@ -24,7 +24,9 @@ from swarm.commands.compose.source.text import (
 
 NESTING_DEPTH_MAX = 40
 VALUES_PER_FILE_MAX = 100_000
-"""The maximum number of values in a file, counting alias expansions: nine lines of aliases can expand to a billion."""
+"""The maximum number of values in a YAML file after aliases are expanded. Without a limit, nine lines of aliases could
+expand to a billion values.
+"""
 
 _YAML_LOADER_CLASS: type[yaml.SafeLoader] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The YAML loader. Falls back to the pure-Python parser, about 30 times slower, if PyYAML was built without libyaml."""
@@ -48,7 +50,9 @@ def parse_documents(text: str, file: str) -> list[Value]:
 
 @frozen
 class _AnchoredValue:
-    """An anchored value, and how much each alias of it counts toward the size and depth limits."""
+    """A YAML value that has an anchor, together with the size and depth that each alias of the value counts toward the
+    limits.
+    """
 
     value: Value
     values: int
@@ -141,7 +145,9 @@ class _TreeBuilder:
         return found
 
     def _read_mapping(self, depth: int) -> dict[SourceText, Value]:
-        """Read a mapping, including the keys merged in with `<<`. Its own keys take precedence, then the earliest source."""
+        """Read a YAML mapping, including the keys merged in with `<<`. The mapping's own keys take precedence over
+        merged keys, and earlier merge sources take precedence over later sources.
+        """
         own: dict[SourceText, Value] = {}
         merged: dict[SourceText, Value] = {}
         for event in self._events:

@@ -68,7 +68,9 @@ def _parse_location(problem: str) -> tuple[str, int]:
 
 
 def shorten_message(text: str) -> str:
-    """Remove the middle of a long message. The explanation is at both ends; the user's input is in between."""
+    """Shorten a long error message by removing its middle. The middle holds the user's input, so the explanation at
+    both ends is preserved.
+    """
     return text if len(text) <= 500 else f"{text[:200]}...{text[-250:]}"
 
 

@@ -63,12 +63,14 @@ def interpolate(text: str, values: Mapping[str, str], on_unset: UnsetVariableCal
 
 
 def is_valid_utf8(text: str) -> bool:
-    """Return True if `text` was decoded from valid UTF-8. Other text cannot be sent."""
+    """Return True if `text` was decoded from valid UTF-8. Text that is not valid UTF-8 cannot be sent to the cluster."""
     return text.isascii() or not any("\ud800" <= character <= "\udfff" for character in text)
 
 
 def _find_closing_brace(text: str, position: int) -> int:
-    """Return the position of the brace that closes the one open at `position`, skipping templates such as `{{.Task.Slot}}`."""
+    """Return the index of the closing brace that ends the variable reference being parsed at `position`. Templates such
+    as `{{.Task.Slot}}` are skipped.
+    """
     depth = 1
     for found in _BRACE_PATTERN.finditer(text, position):
         depth += {"${": 1, "}": -1}.get(found[0], 0)

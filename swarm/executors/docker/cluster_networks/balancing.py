@@ -76,7 +76,7 @@ class VirtualIpBalancer:
     async def repair(self) -> list[str]:
         """Restore missing rules, routes, and addresses. Return the names of the networks that were repaired.
 
-        This costs one short-lived subprocess, and nothing if no service has a virtual IP.
+        The check runs one short-lived subprocess. It is skipped if no service has a virtual IP.
         """
         async with self._lock:
             used = [present for present in self._applied.values() if present.services]
@@ -97,8 +97,8 @@ class VirtualIpBalancer:
             return repaired
 
     async def _has_rules(self, applied: _AppliedServices) -> bool:
-        """Return True if the network's tables contain at least what they should. They may contain more, because another
-        node on this host may have just added elements.
+        """Return True if the network's nftables tables contain at least the expected elements. Extra elements are
+        allowed, because another node on this host may have just added them.
         """
         elements = [len(build_vip_elements(applied.services, family)) for family in _list_nft_families(applied.place)]
         made = zip(self._initial_sizes[applied.place.number], [0, *elements], strict=True)
@@ -109,7 +109,7 @@ class VirtualIpBalancer:
         )
 
     async def remove(self, number: int) -> None:
-        """Remove the tables of a network that this host is leaving. Succeeds if there are none."""
+        """Remove the nftables tables of a network that this host is leaving. Succeeds if the tables do not exist."""
         async with self._lock:
             self._applied.pop(number, None)
             self._update_flow_guard()
@@ -118,8 +118,8 @@ class VirtualIpBalancer:
             await self._links.change_rules(build_vip_teardown(bridge, has_ipv6=has_ipv6))
 
     def _update_flow_guard(self) -> None:
-        """Hold the flow guard while any service has a virtual IP. The guard keeps established connections alive while
-        the host's firewall is reloaded.
+        """Keep the flow guard active as long as any service has a virtual IP. The flow guard keeps established
+        connections alive while the host's firewall is reloaded.
         """
         is_used = any(present.services for present in self._applied.values())
         if is_used and self._links.is_own_namespace:
@@ -138,7 +138,7 @@ class VirtualIpBalancer:
                 await threads.run_sync(delete_conntrack_flows, targets)
 
     def forget(self, number: int) -> None:
-        """Stop tracking a network and leave its tables to another node on this host."""
+        """Stop tracking a network without deleting its nftables tables, which another node on this host continues to use."""
         self._applied.pop(number, None)
 
     async def _create_tables(self, network: NodeNetwork, services: VipBackends) -> None:
@@ -201,7 +201,9 @@ def _list_nft_tables(network: NodeNetwork) -> list[RuleTable]:
 
 
 def _is_bridge_configured(bridge: NetworkDevice, applied: _AppliedServices) -> bool:
-    """Return True if the bridge passes traffic between its ports through netfilter and holds the virtual IPv6 addresses."""
+    """Return True if the bridge is set up for load balancing: traffic between its ports passes through netfilter, and
+    the virtual IPv6 addresses are assigned to the bridge.
+    """
     has_ipv6 = bridge.is_filtered_ipv6 and bridge.addresses >= _filter_ipv6_vips(applied.services)
     return bridge.is_filtered and (has_ipv6 or not applied.place.subnet_ipv6)
 

@@ -37,7 +37,9 @@ OPTION_MTU = "com.docker.network.driver.mtu"
 TUNNEL_HEADERS_BYTES = 70
 """The encapsulation overhead of each packet between nodes: Ethernet 14, VXLAN 8, UDP 8, IPv6 40 (IPv4: 20)."""
 DEFAULT_ROUTE_PREFIX_THRESHOLD = 8
-"""The prefix length below which a route is treated as part of a default route, as installed by VPNs."""
+"""The prefix length below which a route is treated as part of a default route. VPNs typically install such routes in
+place of a single default route.
+"""
 HOST_ADDRESSES_MAX = 1024
 """The maximum number of addresses of one host. The kernel requires a size limit for the set that holds them."""
 
@@ -47,8 +49,8 @@ class NetworkMatch(Enum):
 
     GOOD = auto()
     OTHER_RANGE = auto()
-    """The network has no containers and uses the address range of another node, or of this node's former number. It
-    should be replaced.
+    """The engine network has no containers, and its address range belongs to another node or to a node number that this
+    node used to have. The network should be replaced.
     """
     WRONG = auto()
     """The network has no containers and belongs to a different cluster network. It must be replaced."""
@@ -101,8 +103,8 @@ def is_cluster_network(found: Mapping[str, Any]) -> bool:
 def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeId) -> NetworkMatch:
     """Compare an inspected engine network with this node's desired part of the cluster network.
 
-    Raises `ExecutorError` if the network does not match and cannot be replaced. A network that another node on this
-    host created with its own range is acceptable, since no other engine uses those addresses either.
+    Raises `ExecutorError` if the network does not match and cannot be replaced. The network is also accepted if another
+    node on this host created it with that node's address range, because no other engine uses that range.
     """
     if not is_cluster_network(found):
         raise ExecutorError(
@@ -128,11 +130,11 @@ def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeI
 
 
 def check_routes(place: NodeNetwork, routes: Iterable[IpRoute]) -> None:
-    """Raise `ExecutorError` if the network's subnet overlaps a directly connected route or a more specific route of
-    this host.
+    """Raise `ExecutorError` if the network's subnet conflicts with a route on this host. A conflict is an overlap with
+    a directly connected route or with a more specific route.
 
-    Those destinations would become unreachable. A wider route through a gateway is acceptable, because it still works
-    for all of its other addresses.
+    The destinations of such a route would become unreachable. A wider route through a gateway is acceptable, because it
+    still works for all addresses outside the subnet.
     """
     subnets = [text for text in (place.subnet, place.subnet_ipv6) if text]
     for route in routes:
@@ -259,7 +261,8 @@ def _build_ipv6_egress_rules(network: NodeNetwork) -> str:
 
 
 def choose_tunnel_source(place: NodeNetwork, hosts: Collection[str], own: Collection[str]) -> str:
-    """Return the source address for tunnel packets: the address by which other nodes know this node, if this host has it.
+    """Return the source address for tunnel packets. This is the address by which other nodes know this node, provided
+    that it is assigned to this host.
 
     Without an explicit source, the kernel would use the first address of the outgoing device. Return an empty string if
     the address is not usable, for example because it belongs to a router.
@@ -274,9 +277,10 @@ def choose_tunnel_source(place: NodeNetwork, hosts: Collection[str], own: Collec
 def has_valid_tunnel_source(
     tunnel: NetworkDevice, source: str, other_sources: Collection[str], devices: Collection[str], hosts: Collection[str]
 ) -> bool:
-    """Return True if a VXLAN device has the correct source address, or that of another node on this host.
+    """Return True if a VXLAN device's source address is `source`, or is the source address of another node on this host.
 
-    In an encrypted tunnel, the peer accepts only the tunnel's own address, so the kernel must choose the source.
+    If the traffic passes through an encrypted tunnel, the device must have no fixed source address. The peer accepts
+    only the encrypted tunnel's own address, so the kernel must choose the source.
     """
     if any(is_tunnel_address(host) for host in hosts):
         return not tunnel.source

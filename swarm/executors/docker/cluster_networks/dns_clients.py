@@ -23,7 +23,8 @@ from swarm.moved import add_released_names
 
 DNS_CLIENT_CACHE_TTL_S = 60.0
 NEGATIVE_CACHE_TTL_S = 1.0
-"""Seconds to cache the fact that the engine does not know an address. Such queries can come from containers on other nodes.
+"""Seconds to cache a lookup that found no container for an address. DNS queries from unknown addresses can come from
+containers on other nodes.
 """
 LOOKUP_TIMEOUT_S = 1.0
 """Seconds to wait for the engine. After that, the query is resolved without identifying the client."""
@@ -40,7 +41,7 @@ class _CachedDnsClient:
 
 
 class DnsClientCache:
-    """A cache of the containers of one engine that have sent DNS queries."""
+    """A cache that maps the source addresses of DNS queries to the containers of one Docker Engine."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

@@ -12,8 +12,9 @@ from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.other_firewalls import OtherFirewalls
 
 _MATCH_ESTABLISHED = "-m conntrack ! --ctstate INVALID,NEW,UNTRACKED"
-"""An iptables match for replies and other packets of a known flow. It is spelled differently from the engine's
-equivalent rule, which the engine needs to keep.
+"""An iptables match for replies and other packets of an established flow. The match is deliberately written differently
+from the Docker Engine's equivalent rule, so that the engine's rule is not mistaken for a cluster network rule and
+removed.
 """
 _MATCH_VALID = "-m conntrack --ctstate NEW,RELATED,ESTABLISHED,UNTRACKED"
 """An iptables match for all valid packets. It includes untracked ones because the kernel does not track IPv6 neighbor
@@ -43,7 +44,8 @@ def build_accept_rules(places: Iterable[NodeNetwork]) -> dict[NftFamily, list[Fi
     """Return the rules for the traffic that other firewalls must accept: DNS queries, traffic between containers, and
     outbound traffic with its replies.
 
-    Nothing else accepts these packets where the engine adds no rules of its own, as with IPv6 in older versions.
+    These rules are needed where the engine adds no rules of its own, such as for IPv6 on older engines. Without them,
+    no rule would accept these packets.
     """
     found: dict[NftFamily, list[FirewallOpening]] = {family: [] for family in NftFamily}
     for place in places:
@@ -60,8 +62,9 @@ def build_accept_rules(places: Iterable[NodeNetwork]) -> dict[NftFamily, list[Fi
 
 def build_accept_rule_pattern(numbers: Iterable[int]) -> str:
     """Return a regular expression that matches any rule that `build_accept_rules` can produce for these networks,
-    whatever their options. It matches nothing else, because the host's administrator may have other rules for the same
-    bridges.
+    regardless of the networks' options.
+
+    The expression matches no other rules, because the host's administrator may have added rules for the same bridges.
     """
     bridges = rf"{BRIDGE_NAME_PREFIX}(?:{'|'.join(map(str, sorted(numbers)))})"
     return rf"-[io] {bridges} (?:-p (?:udp|tcp) -m (?:udp|tcp) --dport 53|(?:-o {bridges} )?{_MATCH_VALID}|{_MATCH_ESTABLISHED})"

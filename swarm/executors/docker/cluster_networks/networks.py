@@ -56,8 +56,10 @@ from swarm.ports.published_ports.table_watcher import NftTableWatcher
 from swarm.ports.storage import disk
 
 REPAIR_INTERVAL_S = 5.0
-"""Seconds between network checks. This bounds how long containers stay disconnected after a device is removed, or
-unprotected after rules are removed. Each check runs a few short-lived subprocesses.
+"""Seconds between network checks. Each check runs a few short-lived subprocesses.
+
+The interval limits how long containers stay disconnected after a network device is removed, and how long they stay
+unprotected after firewall rules are removed.
 """
 RULE_REMOVAL_DEBOUNCE_S = 0.02
 """Seconds to wait before repairing removed rules, since more removals usually follow."""
@@ -65,14 +67,16 @@ DEFAULT_MTU = 1500
 EXTERNAL_PROBE_ADDRESS = "192.0.2.1"
 """An address reserved for documentation, used to look up the route that leaves this host."""
 NEIGHBOR_TABLE_THRESHOLDS = (8_192, 49_152, 65_536)
-"""The garbage collection thresholds of the host's neighbor table, which all of its containers share: the size below
-which it is never collected, the soft limit, and the hard limit. 40 containers with 30 peers each exceed the default of
-1,024, which causes packet loss. Docker's overlay networks set the same values.
+"""The garbage collection thresholds for the host's neighbor table, which all containers on the host share.
+
+The values are the size below which no entries are collected, the soft limit, and the hard limit. The default limit of
+1,024 is too low: 40 containers with 30 peers each exceed it, which causes packet loss. Docker's overlay networks set
+the same values.
 """
 RESOLVER_FILE_MODE = 0o644
 HOST_PROBE_TIMEOUT_S = 3.0
-"""Seconds allowed for probing the host's tunnel and nftables support. This is less than the time that the agent waits
-for the engine's description.
+"""Seconds allowed for probing the host's tunnel and nftables support. The timeout is shorter than the agent's timeout
+for getting the engine's description.
 """
 
 log = logging.getLogger("swarm.docker")
@@ -98,10 +102,12 @@ class DockerNetworks:
         self._isolation_table_sizes: dict[int, TableSize] = {}
         """The expected size of each network's isolation table, by network number."""
         self._unisolated_networks: set[int] = set()
-        """The networks that cannot be isolated from other containers, and for which a warning has been logged."""
+        """The numbers of the networks that could not be isolated from other containers. A warning has already been
+        logged for each network.
+        """
         self._is_engine_remote = False
-        """True if the bridge of a network that the engine had just created did not appear on this host. This cannot
-        change while the process runs.
+        """True if the engine appears to run on another host, because the bridge of a newly created network did not
+        appear on this host. The result cannot change while the process runs.
         """
         self._is_neighbor_table_checked = False
         """True once the host's neighbor table has been enlarged or deliberately left unchanged."""
@@ -129,8 +135,8 @@ class DockerNetworks:
         return ENGINE_OWN_NETWORK_REASON if await self._links.is_in_other_namespace(self._engine.address) else ""
 
     async def _probe_host(self) -> None:
-        """Check that the host accepts a network's tunnel and rules. Without `nft`, networks have no isolation rules and
-        no virtual IPs.
+        """Check that the host supports the tunnel device and nftables rules that a cluster network needs. If `nft` is
+        not installed, the rules are not checked, and networks have no isolation rules or virtual IPs.
         """
         if not self._is_host_probed:
             await self._links.check_support(
@@ -228,8 +234,8 @@ class DockerNetworks:
         await trio.sleep_forever()
 
     async def _enlarge_neighbor_table(self) -> None:
-        """Enlarge the host's neighbor table if it is too small. This is done only once per process, so that an
-        administrator can choose another size.
+        """Enlarge the host's neighbor table if it is too small. The table is resized only once per process, so that an
+        administrator can override the size afterward.
         """
         if self._is_neighbor_table_checked:
             return
@@ -270,8 +276,8 @@ class DockerNetworks:
         return errors
 
     async def _is_network_intact(self, network: NodeNetwork, devices: Mapping[str, NetworkDevice]) -> bool:
-        """Return True if the network still has its devices, its forwarding entries for other nodes, and its rules,
-        which a firewall reload can remove.
+        """Return True if the network still has its devices, its forwarding entries for other nodes, and its nftables
+        rules. A firewall reload can remove the rules.
         """
         if not is_bridge_connected_to_tunnel(devices, network):
             return False
@@ -292,9 +298,9 @@ class DockerNetworks:
     async def _bring_up_network(self, network: NodeNetwork, peers: frozenset[str], *, is_new: bool) -> None:
         """Create or repair the network, its tunnel, and its rules.
 
-        `is_new` means that this node was not connected to the network before. Only then is the engine's network
-        replaced because of a different address range. Otherwise, two nodes that share an engine would keep replacing
-        each other's network.
+        `is_new` means that this node was not connected to the network before. An engine network with a different
+        address range is replaced only if `is_new` is set. Without that restriction, two nodes that share an engine
+        would keep replacing each other's network.
         """
         with _translate_link_errors():
             # before listing devices: another node may be creating both right now
@@ -396,8 +402,8 @@ class DockerNetworks:
         self._remote_hosts[network.number] = hosts
 
     async def _apply_isolation_rules(self, network: NodeNetwork, hosts: frozenset[str]) -> None:
-        """Install the network's isolation rules. A failure is raised for an encrypted network, and logged once for any
-        other.
+        """Install the network's isolation rules. If that fails, raise an error for an encrypted network. For an
+        unencrypted network, only log the failure once.
         """
         try:
             nodes = hosts.union(network.plain)
@@ -433,7 +439,9 @@ class DockerNetworks:
 
 @contextmanager
 def _translate_link_errors() -> Iterator[None]:
-    """Convert a `LinkError` into a `TemporaryError`, since a device may just have been removed or be about to appear."""
+    """Convert a `LinkError` raised in the block into a `TemporaryError`. The error may be transient, because the
+    network device may have just been removed or may be about to appear.
+    """
     try:
         yield
     except LinkError as error:

@@ -1,4 +1,4 @@
-"""Discovers standalone containers, such as those of `docker run` and `docker compose`, on cluster networks.
+"""Discovers standalone containers on cluster networks, such as containers started with `docker run` or `docker compose`.
 
 They are reported to the managers so that every container on the network can resolve their names. Attaching or detaching
 a container changes the ports of a bridge, so the engine is queried only when those ports change.
@@ -73,7 +73,7 @@ class StandaloneContainerTracker:
 
 
 def _truncate_to_limits(containers: Iterable[StandaloneContainer]) -> Iterator[StandaloneContainer]:
-    """Yield the containers in sorted order, up to the count and size that fit in a node description."""
+    """Yield the containers in sorted order, stopping at the count and size limits of a node description."""
     size = 0
     for guest in sorted(containers, key=lambda guest: (guest.network, guest.id))[:STANDALONE_CONTAINERS_MAX]:
         size += sum(len(name.encode()) for name in guest.names)

@@ -46,8 +46,8 @@ class RawEngineClient:
     async def hijack(
         self, method: str, target: str, head: tuple[str, ...], body: bytes = b""
     ) -> HijackedEngineConnection:
-        """Send the request headers and return the raw connection, on which the caller continues with the request body
-        or an upgraded stream.
+        """Send the request headers and return the raw connection. The caller then uses the connection to send the
+        request body, or as an upgraded stream.
         """
         stream = await self._open_connection()
         lines = (f"{method} {target} HTTP/1.1", "Host: localhost", *head, "", "")
@@ -74,7 +74,7 @@ def format_engine_refusal(body: bytes) -> str:
 
 @contextmanager
 def _translate_engine_errors() -> Iterator[None]:
-    """Convert the errors of `DockerClient` to those that executors raise."""
+    """Convert the `DockerClient` errors raised in the block to executor errors."""
     try:
         yield
     except EngineUnavailable as error:

@@ -25,14 +25,14 @@ event stream, and log readers.
 
 
 class CredentialFreeClient(APIClient):
-    """An `APIClient` that takes only the HTTP headers from the user's configuration. An engine behind a proxy may
-    require them.
+    """An `APIClient` that ignores everything in the user's Docker configuration except the HTTP headers. An engine
+    behind a proxy may require those headers.
     """
 
     @property
     def _general_configs(self) -> dict[str, Any]:
-        """The SDK's configuration, reduced to the HTTP headers. It is never empty, because the SDK would then reread
-        the file.
+        """The SDK's configuration, reduced to the HTTP headers. The dict is never empty, because an empty dict would
+        make the SDK reread the configuration file.
         """
         return self._headers_only
 

@@ -35,7 +35,9 @@ Result = TypeVar("Result")
 EngineObjectKind: TypeAlias = Literal["container", "image", "network", "volume"]
 
 WRITE_THREADS_MAX = 8
-"""The maximum number of concurrent mutating calls. Containers start no faster with 16 or 30."""
+"""The maximum number of concurrent mutating calls to the engine. Raising the limit to 16 or 30 did not make containers
+start any faster.
+"""
 READ_THREADS_MAX = 8
 """The maximum number of concurrent read-only calls. Reads have their own pool, so that inspecting a running container
 does not wait for other containers to start.
@@ -86,7 +88,9 @@ class Engine:
         self._removal_limiter = trio.CapacityLimiter(REMOVAL_THREADS_MAX)
         self._poll_limiter = trio.CapacityLimiter(1)
         self._late_poll_results: dict[str, Any] = {}
-        """The results of `poll` that arrived after their caller gave up, keyed by `what`."""
+        """The results of `poll` calls that arrived after their caller had timed out, keyed by the `what` argument of
+        `poll`.
+        """
         self._client: APIClient | None = None
         self._client_lock = threading.Lock()
         """The lock that guards updates of `_client`."""
@@ -108,10 +112,11 @@ class Engine:
         return self._client or self._reconnect(None)
 
     def ask(self, function: Callable[[APIClient], Result], *, failing_is_final: bool = False) -> Result:
-        """Call `function` in the current thread, blocking, and return its result. Raises the same errors as `call`.
+        """Call `function` with the SDK client in the current thread and return its result. This method blocks, and
+        raises the same errors as `call`.
 
-        After an upgrade or downgrade, the engine may reject the API version in use. It does so before performing the
-        operation, so the call is safely retried with the version that the engine now supports.
+        After an engine upgrade or downgrade, the engine may reject the API version in use. The rejection happens before
+        the operation is performed, so the call is safely retried with the version that the engine now supports.
         """
         api = self.api
         try:
@@ -147,11 +152,11 @@ class Engine:
             return self._client
 
     async def poll(self, what: str, function: Callable[[APIClient], Result]) -> Result:
-        """Read information about the engine itself, for callers that poll with a short timeout.
+        """Read information about the engine itself. This method is intended for callers that poll with a short timeout.
 
-        If the engine hangs, the thread stays busy after the caller has given up. All polls therefore share one thread,
-        which keeps the threads for tasks free. A result that arrives too late for its caller goes to the next caller
-        with the same `what`.
+        If the engine hangs, the worker thread stays busy after the caller has timed out. All polls therefore share one
+        thread, so that they cannot use up the threads that tasks need. A result that arrives after its caller has timed
+        out is returned to the next caller that passes the same `what`.
         """
 
         def read(api: APIClient) -> Result:
@@ -214,8 +219,8 @@ class Engine:
 
     @contextmanager
     def translate_errors(self, *, failing_is_final: bool = False) -> Iterator[None]:
-        """Convert any exception raised in the block to an `ExecutorError`: `EngineRefused`, or `TemporaryError` if
-        there was no valid response.
+        """Convert any exception raised in the block to an `ExecutorError`. Raise `EngineRefused` if the engine rejected
+        the call, or `TemporaryError` if there was no valid response.
         """
         try:
             yield
@@ -279,8 +284,9 @@ def apply_docker_context(env: Mapping[str, str]) -> dict[str, str]:
 
 
 def suggest_remedy(why: str, otherwise: str) -> str:
-    """Return advice for the connection failure `why`, as reported by `probe_socket_address`. The advice is `otherwise`,
-    unless the engine is running but this user lacks permission to use it.
+    """Return advice for fixing a failed connection to the engine. `why` is the reason reported by `probe_socket_address`.
+
+    If the user lacks permission to use the engine, explain how to get access. For any other reason, return `otherwise`.
     """
     if why == PERMISSION_DENIED_MESSAGE:
         return "grant access with `sudo usermod -aG docker $USER`, then log in again"

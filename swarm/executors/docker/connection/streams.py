@@ -1,7 +1,8 @@
 """Reads the engine's streaming responses: events and container output.
 
-One thread reads a response, and any thread may interrupt it. Interrupting only wakes the reading thread, which always
-closes the connection itself, however reading stops. No connection is left to the garbage collector.
+One thread reads a response, and any thread may interrupt it. An interrupt only wakes the reading thread. That thread
+always closes the connection itself, no matter why reading stopped, so no connection is left for the garbage collector
+to close.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""CSI volumes: decides which nodes they are attached to, and which CSI call is due next."""
+"""Decides which nodes CSI volumes are attached to, and which CSI call to make next."""

@@ -46,7 +46,10 @@ def assign_group_volumes(view: StoreView, group: str) -> list[CsiVolume]:
 
 
 def is_needed_by_owner(view: StoreView, volume: CsiVolume) -> bool:
-    """Return whether an owner of the volume may still need it. If a service is scaled to zero, all of its slots may."""
+    """Return whether any service slot that the volume is assigned to may still need it.
+
+    If a service is scaled to zero, all of its slots are assumed to still need their volumes.
+    """
     services = [(owner.slot, view.get_service_by_name(owner.service)) for owner in volume.owners]
     modes = [(slot, service.spec.mode) for slot, service in services if service is not None]
     is_there = [not isinstance(mode, Replicated) or not mode.replicas or slot <= mode.replicas for slot, mode in modes]
@@ -58,7 +61,9 @@ def _is_assignable(volume: CsiVolume) -> bool:
 
 
 def _find_waiting_owners(view: StoreView, group: str) -> dict[VolumeOwner, NodeId]:
-    """Return the slots that need a volume from the group and have none, each mapped to its node if it already has one."""
+    """Return the slots that need a volume from the group but have not been assigned any. Each slot maps to its node, if
+    it already has a node.
+    """
     found: dict[VolumeOwner, NodeId] = {}
     specs = {
         (one.service_id, one.number): one.spec

@@ -23,8 +23,9 @@ LISTED_NODES_MAX = 3
 
 
 def make_claim_key(name: str) -> str:
-    """Return the key under which the scheduler tracks the nodes that it has just assigned a CSI volume to. It cannot
-    collide with a local volume's name.
+    """Return the key under which the scheduler records its uncommitted node assignments for a CSI volume.
+
+    The key cannot collide with the name of a local volume.
     """
     return f"{name}@driver"
 
@@ -32,8 +33,9 @@ def make_claim_key(name: str) -> str:
 def compute_csi_affinity(
     view: StoreView, spec: ServiceSpec, task: Task, claimed_nodes: Mapping[str, Collection[NodeId]]
 ) -> VolumeAffinity | None:
-    """Return the nodes on which a new task may run, or None if it mounts no CSI volumes. For `claimed_nodes`, see
-    `compute_volume_affinity`.
+    """Return the node affinity that a new task's CSI volumes impose, or None if the task mounts no CSI volumes.
+
+    See `compute_volume_affinity` for the meaning of `claimed_nodes`.
     """
     nodes: frozenset[NodeId] | None = None
     stays: list[VolumeAffinity] = []
@@ -158,7 +160,9 @@ def _format_first_task(view: StoreView, tasks: Iterable[Task]) -> str:
 
 
 def is_accessible_from(volume: CsiVolume, node: Node) -> bool:
-    """Return whether the volume is accessible from the node's topology or, if it does not exist yet, may be created there."""
+    """Return whether the node's CSI topology gives it access to the volume. For a volume that does not exist yet,
+    return whether it may be created in that topology.
+    """
     there = find_plugin_description(node, volume.spec.driver)
     places = volume.topologies if volume.step is CsiVolumePhase.READY else volume.spec.required
     return there is not None and (not places or any(place.contains_topology(there.topology) for place in places))

@@ -1,5 +1,7 @@
-"""The `drivers` planner: attaches CSI volumes to the nodes whose tasks need them, detaches them again, and schedules
-the CSI calls. The decisions are in `steps.py`.
+"""Implements the `drivers` planner, which attaches CSI volumes to the nodes whose tasks need them, detaches them again,
+and schedules the CSI calls.
+
+The decisions are made in `steps.py`.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class CsiVolumesPlanner:
     slice_keys = 50
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[CsiPlannerMemory, Iterable[str]]:
-        """Return the initial state and keys: all CSI volumes and volume groups."""
+        """Return the initial memory, and the keys of all CSI volumes and volume groups."""
         volumes = view.volumes.of_drivers
         known = CsiPlannerMemory(frozenset(aside), {volume.id for volume in volumes.all()})
         for source in volumes.get_sources():

@@ -35,7 +35,7 @@ NON_RETRYABLE_CODES = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_R
 """The gRPC status codes for which a retry is pointless until the volume or the plugin changes."""
 PERMANENT_ERROR_RETRY_DELAY_S = 600.0
 INDETERMINATE_CODES = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
-"""The gRPC status codes after which a failed call may still have taken effect."""
+"""The gRPC status codes that leave the outcome of a call unknown: the call may have taken effect despite the error."""
 
 
 @frozen
@@ -53,7 +53,7 @@ class CsiCallResult:
     code: str = ""
     text: str = ""
     handle: str = ""
-    """The plugin's id for a newly created volume. The fields below also describe the new volume."""
+    """The ID that the CSI plugin assigned to a newly created volume. The remaining fields also describe that volume."""
     context: Labels = field(factory=dict)
     size_bytes: int = 0
     topologies: tuple[Topology, ...] = ()
@@ -95,7 +95,9 @@ def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
 
 
 def _find_owner_tasks(view: StoreView, volume: CsiVolume, service_id: ServiceId) -> Iterator[Task]:
-    """Yield the service's tasks in the slots that own this group volume, without scanning its other tasks."""
+    """Yield the service's tasks in the slots to which this volume from a CSI volume group is assigned. The service's
+    other tasks are not scanned.
+    """
     slots = view.slots_of_service(service_id)
     for slot in dict.fromkeys([owner.slot for owner in volume.owners if not owner.node_id]):
         yield from slots.get(slot, ())
@@ -110,8 +112,9 @@ def is_mounted_by(volume: CsiVolume, spec: ServiceSpec, task: Task) -> bool:
 
 
 def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: IdGenerator) -> CsiVolume | None:
-    """Return the volume after the next step that needs no reply from the plugin, unchanged if there is none, or None if
-    its record can be deleted.
+    """Advance a CSI volume by one step that needs no reply from the plugin, and return the updated volume.
+
+    Return the volume unchanged if no such step is due, or None if its record can be deleted.
     """
     capabilities = find_plugin_capabilities(view, volume.spec.driver)
     if (
@@ -135,7 +138,7 @@ def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: Id
 
 
 def _has_nothing_to_delete(volume: CsiVolume, capabilities: CsiCapabilities | None) -> bool:
-    """Return whether the CSI plugin holds no volume that this cluster created and would have to delete."""
+    """Return True if there is no storage that this cluster created for the volume and must delete through the CSI plugin."""
     if volume.spec.handle or (capabilities is not None and not capabilities.creates):
         return True
     return not volume.handle and (volume.trouble is None or volume.trouble.code not in INDETERMINATE_CODES)
@@ -148,7 +151,9 @@ def _advance_claim(
     consumers: Mapping[NodeId, list[Task]],
     capabilities: CsiCapabilities,
 ) -> CsiClaim | None:
-    """Return the claim after its next step, or None if it is finished."""
+    """Advance a node's claim on a CSI volume by one step. Return the updated claim, or None if the claim is finished
+    and can be removed.
+    """
     # A claim must not change while a call for it is in progress.
     if volume.call is not None and volume.call.claim == claim.node_id:
         return claim
@@ -169,10 +174,10 @@ def _advance_claim(
 
 
 def _can_skip_release(node: Node | None, capabilities: CsiCapabilities) -> bool:
-    """Return whether a volume may be detached from a node without tasks before the node confirms the unmount.
+    """Return whether a volume may be detached from a node without waiting for the node to confirm the unmount.
 
-    That is safe if the node has left, if an operator has fenced it, or if it is unreachable and detaching revokes its
-    access to the storage.
+    This applies to a node on which no task uses the volume. Detaching is safe if the node has left the cluster or an
+    operator has fenced it. It is also safe if the node is unreachable and detaching revokes its access to the storage.
     """
     return node is None or is_fenced(node) or (node.status.state.is_unreachable and capabilities.attaches)
 
@@ -215,8 +220,9 @@ def _schedule_call(
 def _list_pending_calls(
     volume: CsiVolume, consumers: Mapping[NodeId, object]
 ) -> list[tuple[NodeId, CsiCallFailure | None]]:
-    """Return the pending calls as pairs of the claim's node (`NO_NODE` for calls on the volume itself) and the call's
-    last error.
+    """Return the volume's pending CSI calls as (node ID, last error) pairs.
+
+    The node ID identifies the claim that the call is for, and is `NO_NODE` for a call on the volume itself.
     """
     if volume.step is CsiVolumePhase.READY or volume.claims:
         steps = (CsiClaimPhase.DETACHING, CsiClaimPhase.ATTACHING)
@@ -250,8 +256,9 @@ def _choose_calling_node(
 
 
 def apply_call_result(volume: CsiVolume, call_token: str, result: CsiCallResult, now: Instant) -> CsiVolume | None:
-    """Return the volume after a call's result, or None if the volume was deleted. The result of an older call changes
-    nothing.
+    """Apply the result of a CSI call, and return the updated volume, or None if the volume was deleted.
+
+    The result is ignored if `call_token` belongs to an earlier call.
     """
     call = volume.call
     if call is None or call.ticket != call_token:
@@ -299,7 +306,9 @@ def _record_failure(
 
 
 def apply_release_report(volume: CsiVolume, node: NodeId, error: str = "") -> CsiVolume:
-    """Return the volume after a node has reported that it unmounted it, or that unmounting failed with `error`."""
+    """Apply a node's report that it has unmounted the volume, or that unmounting failed with `error`. Return the
+    updated volume.
+    """
     return evolve(
         volume,
         claims=tuple(

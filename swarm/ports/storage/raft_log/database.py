@@ -152,8 +152,8 @@ class LogDatabase:
         self._end = evolve(self._end, snapshot=number)
 
     def write_end_marker(self) -> None:
-        """Update the end marker. This runs after the caller has been notified, because only the next startup needs the
-        marker.
+        """Update the end marker. This runs after the writer has been told that its batch is durable, because the marker
+        is not needed until the next startup.
         """
         if self._db is not None:
             self._end_file.write(self._end)
@@ -170,14 +170,16 @@ class LogDatabase:
         return len(gone) == COMPACT_BATCH_ROWS
 
     def use_key(self, data_key: bytes, salt: bytes) -> Index:
-        """Encrypt new records with this key. Return the sequence number of the first row that is certain to use it."""
+        """Encrypt new records with this key. Return the sequence number of the first row that is guaranteed to be
+        encrypted with the new key.
+        """
         self._sealer = self._sealer.rotate_key(data_key, salt)
         write_key_check(self._require_connection(), self._sealer)
         return self._rows.next_seq
 
     def reseal(self, after_seq: int, end_seq: int) -> int:
-        """Re-encrypt one batch of rows with sequence numbers between `after_seq` and `end_seq`. Return the last one processed,
-        or `end_seq` if none are left.
+        """Re-encrypt one batch of rows with sequence numbers between `after_seq` and `end_seq`. Return the sequence
+        number of the last row processed, or `end_seq` if no rows are left.
         """
         return reseal_rows(self._require_connection(), self._path, self._sealer, after_seq, end_seq)
 
@@ -191,7 +193,7 @@ class LogDatabase:
         return free > VACUUM_BATCH_PAGES
 
     def record_gap(self, gap: LogGap, index: Index = 0) -> None:
-        """Durably record whether entries are missing, and up to which index."""
+        """Durably record whether the log has lost entries, and the index up to which they are missing."""
         self._end = evolve(self._end, gap=gap, index=max(self._rows.end, index))
         self._end_file.write(self._end, flush=True)
 

@@ -34,8 +34,8 @@ class LogEnd:
     row: int = 0
     """The sequence number of the log's newest durable row."""
     index: int = 0
-    """The index of the log's last entry. While there is a gap, this is the last index that the log is known to have
-    contained.
+    """The index of the log's last entry. If the log has lost entries (a `LogGap`), this is instead the last index that
+    the log is known to have contained.
     """
     snapshot: int = 0
     """The number of the current snapshot file."""
@@ -63,13 +63,15 @@ def detect_gap(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) 
 
 
 def compute_end_marker(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) -> LogEnd:
-    """Return the marker for a newly opened log, with its gap and the last index that it is known to have contained."""
+    """Return the end marker for a newly opened log. The marker records whether the log has lost writes, and the last
+    index that the log is known to have contained.
+    """
     gap = detect_gap(marker, actual_end, is_doubtful=is_doubtful)
     return evolve(actual_end, gap=gap, index=max(actual_end.index, marker.index if marker is not None and gap else 0))
 
 
 class LogEndFile:
-    """The file that holds the end marker. If writing it fails, only the marker is lost."""
+    """The file that holds the end marker. A failed write to this file loses only the marker, not any log data."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE_NAME

@@ -17,8 +17,8 @@ RECOVERY_HINT = (
 
 
 DISK_PROBE_FILE_BYTES = 64 * 1024
-"""The size of the probe file that is written to diagnose a failed write. It is larger than the small remainder that an
-exhausted quota may still allow.
+"""The size of the test file that is written to find out why a write failed. The file must be larger than the few bytes
+that an exhausted disk quota may still allow.
 """
 
 
@@ -46,8 +46,8 @@ def _make_disk_full_error(path: Path) -> DiskFull:
 
 
 def _is_out_of_space(path: Path) -> bool:
-    """Return True if writing a small probe file fails for lack of space. SQLite reports an exhausted quota the same way
-    as a failing disk.
+    """Return True if writing a small test file fails for lack of space. The test is needed because SQLite reports the
+    same error for an exhausted quota as for a failing disk.
     """
     probe = path.with_name(f"{path.name}.probe")
     try:

@@ -59,8 +59,8 @@ def seal_row(sealer: Sealer, seq: int, hard_state: HardState, entries: Sequence[
 
 
 def insert_rows(db: sqlite3.Connection, rows: Sequence[SealedRow]) -> None:
-    """Insert the rows into `log.db`. Each row takes a single statement, which keeps this thread from competing with a
-    busy event loop for the GIL more than twice per row.
+    """Insert the rows into `log.db`. Each row is inserted with a single SQL statement, so this thread competes with a
+    busy event loop for the GIL at most twice per row.
     """
     for row in rows:
         db.execute("INSERT INTO records VALUES (?, ?, ?, ?)", (row.seq, row.first, row.last, row.record))

@@ -1,7 +1,7 @@
 """Re-encrypts the rows of `log.db` with a new data key, in small batches so that log writes can proceed in between.
 
-Meanwhile, the store can decrypt rows with any of its keys. A crash leaves some rows under the old key, and the next
-call re-encrypts all of them.
+During the rotation, the store can decrypt rows with any of its keys. After a crash, some rows are still encrypted with
+the old key, and the next rotation re-encrypts all rows.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ REKEY_BATCH_BYTES = 1024 * 1024
 
 
 def write_key_check(db: sqlite3.Connection, sealer: Sealer) -> None:
-    """Rewrite the key check record, which distinguishes a wrong key from corruption."""
+    """Rewrite the key check record. When the log is opened, this record is used to tell a wrong data key from corruption."""
     db.execute("INSERT OR REPLACE INTO meta VALUES ('key', ?)", (sealer.seal(b"swarm", b"key"),))
 
 
 def reseal_rows(db: sqlite3.Connection, path: Path, sealer: Sealer, after_seq: int, end_seq: int) -> int:
-    """Re-encrypt one batch of rows with sequence numbers between `after_seq` and `end_seq`. Return the last one processed, or
-    `end_seq` if none are left.
+    """Re-encrypt one batch of rows with sequence numbers between `after_seq` and `end_seq`. Return the sequence number
+    of the last row processed, or `end_seq` if no rows are left.
     """
     rows: list[tuple[bytes, int]] = []
     size, found = 0, db.execute("SELECT * FROM records WHERE seq > ? AND seq < ? ORDER BY seq", (after_seq, end_seq))

@@ -22,7 +22,9 @@ from swarm.raft.messages import Entry, HardState, Index
 
 @frozen
 class RowExtent:
-    """A stored row's sequence number and the last log index as of that row, lowered if later rows overrode its entries."""
+    """A stored row's sequence number, and the last log index as of that row. The index is lowered if later rows have
+    overwritten the row's entries.
+    """
 
     seq: int
     end: Index

@@ -24,8 +24,8 @@ from swarm.raft.codec import BadMessage, decode_snapshot_meta, encode_snapshot_m
 from swarm.raft.messages import RaftSnapshot, SnapshotMeta
 
 SNAPSHOT_CHUNKS_PER_STEP = 16
-"""The number of chunks (1 MiB) written or read per step. This bounds how much the disk may have to write before it can
-flush a batch of entries.
+"""The number of chunks (1 MiB) written or read per step. This limits how much snapshot data the disk may have to write
+before it can flush a batch of log entries.
 """
 LENGTH_PREFIX_BYTES = 4
 """The size of the length prefix before each encrypted chunk."""

@@ -38,8 +38,9 @@ class SqliteLogStore:
         self._snapshot_worker = WorkerThread("swarm-snapshot")
         """The only thread that accesses the snapshot files."""
         self._snapshot_lock = trio.Lock()
-        """A lock that serializes snapshot writes. A local snapshot and one from the leader may arrive at the same time.
-        Without the lock, each would delete the other's file and the older one could win.
+        """A lock that serializes snapshot writes. A local snapshot and a snapshot from the leader may arrive at the
+        same time. Without the lock, each write would delete the other's file, and the older snapshot could end up as
+        the current one.
         """
         self._database = LogDatabase(directory, sealer, self._snapshots)
         self._worker = WorkerThread("swarm-log")
@@ -63,8 +64,8 @@ class SqliteLogStore:
             await self._run_in_log_thread(partial(self._database.append, batch))
 
     def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
-        """Start writing the batch in the worker thread. Return False if it contains a snapshot, which takes several
-        steps and requires `write`.
+        """Start writing the batch in the worker thread. Return False without starting if the batch contains a snapshot.
+        Such a batch takes several steps, so it must be passed to `write` instead.
         """
         if batch.snapshot is not None:
             return False
@@ -105,8 +106,8 @@ class SqliteLogStore:
             pass
 
     async def rekey(self, data_key: bytes) -> None:
-        """Rotate the data key: first for new records, then for the snapshot, and finally for the existing rows, a few
-        at a time.
+        """Rotate the data key. New records use the new key first. Then the snapshot is re-encrypted, and finally the
+        existing rows, a few at a time.
         """
         log_salt, snapshot_salt = self._entropy.bytes(SALT_BYTES), self._entropy.bytes(SALT_BYTES)
         end = await self._run_in_log_thread(partial(self._database.use_key, data_key, log_salt))
@@ -121,7 +122,7 @@ class SqliteLogStore:
             done = await self._run_in_log_thread(partial(self._database.reseal, done, end))
 
     async def record_lost_entries(self, index: Index) -> None:
-        """Record a gap that was detected with the help of another manager."""
+        """Record that this log has lost acknowledged entries up to `index`, as another manager has shown."""
         await self._run_in_log_thread(partial(self._database.record_gap, LogGap.CERTAIN, index))
 
     async def clear_gap(self) -> None:
@@ -160,8 +161,8 @@ class SqliteLogStore:
             raise translate_os_error(self._path, error) from error
 
     async def _write_snapshot(self, snapshot: RaftSnapshot, make_current: Callable[[int], None]) -> None:
-        """Write a snapshot to a new file, then call `make_current` with the file's number. Only one file remains
-        afterward, even after an error.
+        """Write a snapshot to a new file, then call `make_current` with the file's number. Only the current snapshot
+        file is left afterward, even if an error occurs.
         """
         try:
             number = await self._run_in_snapshot_thread(self._snapshots.pick_next_number)

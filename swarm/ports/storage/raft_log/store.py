@@ -51,11 +51,13 @@ class RecoveredLog:
     snapshot: SnapshotMeta = SnapshotMeta()
     """The metadata of the latest snapshot. Its index is 0 if there is none."""
     entries: tuple[Entry, ...] = field(default=(), repr=False)
-    """The contiguous entries, in order. The first may be the last compacted entry, which is kept for its term."""
+    """The log's consecutive entries, in order. The first entry may be the last compacted entry, which is kept so that
+    its term is known.
+    """
     repaired: str = ""
     """A description of any repair made while opening the log, such as dropping a torn write. Empty if there was none."""
     gap: LogGap = LogGap.NONE
-    """Whether acknowledged writes may be missing from the end. This persists until `clear_gap` is called."""
+    """Whether acknowledged writes may be missing from the end of the log. The value persists until `clear_gap` is called."""
     acknowledged: Index = 0
     """The last index that the log is known to have contained."""
 
@@ -108,7 +110,9 @@ class LogStore(Protocol):
         ...
 
     async def save_snapshot(self, snapshot: RaftSnapshot) -> None:
-        """Replace the stored snapshot with one of this member's own state, keeping the entries. Raises `LogWriteFailed`."""
+        """Replace the stored snapshot with a snapshot that this member took of its own state. The log entries are kept.
+        Raises `LogWriteFailed`.
+        """
         ...
 
     async def load_snapshot(self) -> RaftSnapshot | None:
@@ -116,8 +120,8 @@ class LogStore(Protocol):
         ...
 
     async def compact(self, last_discarded_index: Index) -> None:
-        """Delete the entries before `last_discarded_index`. The entry at `last_discarded_index` is kept for its term.
-        Raises `LogWriteFailed`.
+        """Delete the entries before `last_discarded_index`. The entry at `last_discarded_index` is kept so that its
+        term is known. Raises `LogWriteFailed`.
         """
         ...
 
@@ -134,7 +138,9 @@ class LogStore(Protocol):
         ...
 
     async def clear_gap(self) -> None:
-        """Durably clear the gap, because a leader has filled it or an operator has accepted the loss."""
+        """Durably clear the record of lost entries, because a leader has resent the entries or an operator has accepted
+        the loss.
+        """
         ...
 
     async def erase(self) -> None:

@@ -40,7 +40,7 @@ class WalFrames:
     """A summary of the frames in the WAL's current generation. Positions start at 1."""
 
     valid: int
-    """The number of frames that SQLite will replay: complete transactions with valid checksums."""
+    """The number of frames that SQLite will replay. These are the frames of complete transactions with valid checksums."""
     last: int
     """The position of the last frame of this generation, whether or not it is valid."""
     ended_after: int
@@ -60,8 +60,8 @@ class WalFrames:
 
 
 def check_wal(log_path: Path, marker: LogEnd | None, boot_id: str) -> str:
-    """Return a description of what SQLite will discard, or an empty string if nothing. Raise `LogDamaged` if it would
-    discard acknowledged writes.
+    """Describe the WAL contents that SQLite will discard, or return an empty string if it will discard nothing. Raise
+    `LogDamaged` if SQLite would discard acknowledged writes.
     """
     path = log_path.with_name(f"{log_path.name}-wal")
     try:
@@ -83,7 +83,7 @@ def check_wal(log_path: Path, marker: LogEnd | None, boot_id: str) -> str:
 
 def _find_last_row(log_path: Path) -> int:
     """Return the sequence number of the newest row that SQLite will find, or -1 if the log is unreadable. This reads a
-    copy, to preserve the originals for diagnosis.
+    copy of the database files, so that the original files are preserved for diagnosis.
     """
     try:
         with tempfile.TemporaryDirectory(dir=log_path.parent, prefix="look-") as directory:
