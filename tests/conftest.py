@@ -75,8 +75,7 @@ def scenario(golden: Golden) -> Scenario:
     output below it.
 
     `run` gets a block's input lines as one string and returns the output. Blocks are separated by an empty line; lines
-    that
-    start with `#` between blocks are comments and stay.
+    that start with `#` between blocks are comments and stay.
     """
 
     def check(name: str, run: Callable[[str], str]) -> None:

@@ -1,8 +1,7 @@
 """Creates Debian machines of several releases, tests which features work on each, and removes them: `make machines`.
 
     python -m tests.machines up trixie ufw=bookworm      # start or add the named machines, building their trees as
-    needed
-    python -m tests.machines run trixie swarm svc ls
+    needed python -m tests.machines run trixie swarm svc ls
     python -m tests.machines check                       # print the compatibility table
     python -m tests.machines down
     python -m tests.machines nft bullseye                # quick: run the published-port tests with that release's `nft`

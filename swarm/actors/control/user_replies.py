@@ -199,8 +199,7 @@ def restore_hidden_fields(
     the update's author.
 
     - The registry credentials are kept if `requested_spec` has their placeholder and the image stays in the same
-      registry. Empty
-      credentials remove them, and any others replace them.
+      registry. Empty credentials remove them, and any others replace them.
     - Other stacks' secrets stay attached.
     - A mount keeps its hidden login if its options are unchanged. Otherwise this raises INVALID, because the changed
       options could send the password to another server.

@@ -2,9 +2,8 @@
 
 | query | reply |
 |---|---|
-| a name on one of the container's networks | the addresses of the running tasks, rotated; no data for other record
-types |
-| a fallback name (`plan/networks/precedence.py`) | the same, unless the upstream resolvers know the name |
+| a name on one of the container's networks | the running tasks' addresses, rotated; no data for other record types |
+| a fallback name (`plan/networks/precedence.py`) | likewise, unless the upstream resolvers know the name |
 | a reverse lookup of an address on one of those networks | the task's name, or NXDOMAIN |
 | an unknown name in a form that only task names have | NXDOMAIN |
 | anything else | the reply of the host's upstream resolvers |

@@ -84,8 +84,7 @@ def pin_local_image(
 
     A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
     With `is_local_image`, the user asserts that the image is local. With `plan`, nothing is offered, so a new build has
-    no
-    digest.
+    no digest.
     """
     runtime = spec.task.runtime
     if (

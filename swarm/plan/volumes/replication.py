@@ -1,8 +1,7 @@
 """Decides when a volume is replicated, and to which node. Pure.
 
     due: a round is stored with its target --the transfer succeeds--> the replica is recorded, and the round ends
-                                 |
-                                 +-- a node is lost, or the volume is moved: the round ends without effect
+                                 | +-- a node is lost, or the volume is moved: the round ends without effect
 
 A round covers all colocated volumes, and their replicas are recorded atomically. Late or duplicate reports from a
 target change nothing, so a new leader simply continues.

@@ -5,8 +5,7 @@ Three rules ensure that unpacking never changes anything outside the target dire
 
 1. Parents are opened one component at a time with `O_NOFOLLOW`, so no path passes through a symbolic link.
 2. An existing entry is never opened. A new one is created under a temporary name and renamed over it, so nothing is
-   written
-   through a symbolic link or a hard link, or into a FIFO or a device.
+   written through a symbolic link or a hard link, or into a FIFO or a device.
 3. A hard link may only refer to an entry that the same archive has created.
 
 The path of the target directory may itself pass through a link from an earlier archive. Checking a link's destination

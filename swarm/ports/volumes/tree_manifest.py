@@ -5,9 +5,8 @@
 2. The sender parses it (`ManifestReader`), and reads its own files to find those that are identical
    (`seed_sender_from_manifest`).
 3. An ordinary pass of `tree_copy.py` sends what differs. The receiver does not open identical files, so they stay
-   hard-linked
-   with the previous replica. It then deallocates the zeros in the other files (`punch_holes`), as a full copy would
-   have.
+   hard-linked with the previous replica. It then deallocates the zeros in the other files (`punch_holes`), as a full
+   copy would have.
 
 A manifest must be complete. A pass does not send the zero blocks of a file that it believes to be new, so a file that
 the manifest left out would keep stale data there. The sender therefore uses all of a manifest or none of it.

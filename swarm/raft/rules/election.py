@@ -147,8 +147,7 @@ def on_pre_vote(state: RaftState, message: PreVote) -> None:
     - A member whose last vote is not yet durable rejects the request. Otherwise candidates would keep requesting votes
       from members whose disks are full.
     - If two members start a pre-vote at the same time, the one with the lower ID withdraws. Otherwise both would
-      campaign
-      and split the vote.
+      campaign and split the vote.
     - If the candidate's log is too old to win, this member resends its own pre-vote to it. The candidate ignored the
       earlier one if it was still hearing from the leader at the time.
     """

@@ -41,8 +41,7 @@ class RenewLease(Request[None]):
     """Renew the calling node's lease, which covers its tasks that must never have two instances running at once.
 
     The lease lasts `LEASE_DURATION_S`, measured from just before this request was sent. The reply comes once a quorum
-    has
-    confirmed that the receiver is still the leader. Fails with NOT_FOUND if the session is unknown.
+    has confirmed that the receiver is still the leader. Fails with NOT_FOUND if the session is unknown.
     """
 
     is_urgent: ClassVar[bool] = True
