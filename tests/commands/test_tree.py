@@ -116,10 +116,10 @@ def test_common_help_and_version_aliases_work(typed: str, same: str) -> None:
     [
         ("svc create --replica 3", "no such option --replica", "did you mean --replicas"),
         ("svc ls --frmat json", "no such option --frmat", "did you mean --format?"),
-        ("svc ls --qqqqqqqqqq", "no such option --qqqqqqqqqq", "swarm svc ls --help shows"),
-        ("svc scale", "missing argument 'NAME=N...'", "swarm svc scale --help shows"),
-        ("svc crate", "no such command 'crate'. Did you mean 'create'", "swarm svc --help shows"),
-        ("svc create --replicas x --name a -- b", "invalid value for '--replicas'", "swarm svc create --help shows"),
+        ("svc ls --qqqqqqqqqq", "no such option --qqqqqqqqqq", "run `swarm svc ls --help`"),
+        ("svc scale", "missing argument 'NAME=N...'", "run `swarm svc scale --help`"),
+        ("svc crate", "no such command 'crate'. Did you mean 'create'", "run `swarm svc --help`"),
+        ("svc create --replicas x --name a -- b", "invalid value for '--replicas'", "run `swarm svc create --help`"),
     ],
 )
 def test_usage_error_prints_one_error_and_one_hint(typed: str, error: str, hint: str) -> None:

@@ -53,7 +53,7 @@ def test_remote_user_deploys_only_their_own_stack(tmp_path: Path) -> None:
         asked = anna("docker-socket", sys.executable, "-c", ASK_DOCKER, "GET /services/shop_web")
         assert asked.returncode == 3 and '"Name":"shop_web"' in asked.stdout, asked.stderr
         asked = anna("docker-socket", sys.executable, "-c", ASK_DOCKER, "POST /containers/create")
-        assert "403" in asked.stdout and "takes an admin" in asked.stdout
+        assert "403" in asked.stdout and "requires an admin" in asked.stdout
 
         key = next(tmp_path.rglob("key.pem"))
         assert key.stat().st_mode & 0o077 == 0

@@ -206,7 +206,10 @@ def make_autoscaled_spec(high: int, metrics: int = 1) -> ServiceSpec:
         (make_scheduled_spec("9" * 4000 + " 0 1 1 *"), "is invalid: expected 0 to 59"),
         (make_autoscaled_spec(2_000_000), "at most 1000000 replicas"),
         (make_autoscaled_spec(2, metrics=17), "17 autoscale metrics"),
-        (make_spec(ContainerSpec("a", mounts=(Mount("/a", "v" * 256),))), "has 256 characters; 255 are allowed"),
+        (
+            make_spec(ContainerSpec("a", mounts=(Mount("/a", "v" * 256),))),
+            "has 256 characters; at most 255 are allowed",
+        ),
         (make_spec(ContainerSpec("a", hosts=("10.0.0.1" + " a" * 2000,) * 6)), "12000 host names"),
         (make_spec(ContainerSpec("a", dns_search=("a." * 100,) * 5000)), "characters in names, paths and options"),
         (evolve(make_spec(), after=(Dependency("a" * 64),)), "at most 63 characters"),

@@ -228,7 +228,7 @@ def test_a_log_and_a_snapshot_join_without_a_gap() -> None:
     ("entries", "commit", "text"),
     [
         (make_entries((7, 2)), 5, "begins at index 7"),
-        (make_entries((6, 2), (8, 2)), 5, "has entry 8 where 7 was expected"),
+        (make_entries((6, 2), (8, 2)), 5, "has entry 8 where entry 7 was expected"),
         (make_entries((6, 2)), 9, "was committed through index 9"),
     ],
 )

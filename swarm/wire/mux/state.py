@@ -59,7 +59,7 @@ class MuxState(Enum):
     THEIRS_UNUSED = "a call of the peer that is new"
 
     __hash__ = object.__hash__
-    """Hash by identity, for speed. A state is looked up for every frame, and the default `Enum.__hash__` is a slower
+    """Hash by identity, for speed. A state is looked up for every frame, and the default hash of an enum is a slower
     Python-level call.
     """
 

@@ -323,7 +323,7 @@ def test_warning_does_not_show_the_value() -> None:
 
 # --- size limits ---------------------------------------------------------------------------------------------------
 def test_oversized_file_is_rejected_before_the_rest_is_parsed() -> None:
-    with pytest.raises(ComposeError, match=r"^c:\d+: the file is too large: 100000 values are allowed"):
+    with pytest.raises(ComposeError, match=r"^c:\d+: the file is too large: at most 100000 values are allowed"):
         parse_documents("a:\n" + "- x\n" * VALUES_PER_FILE_MAX + "]", "c")
 
 

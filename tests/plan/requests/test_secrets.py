@@ -144,7 +144,7 @@ def test_duplicate_name_is_rejected_with_a_hint_to_update(world: FilesWorld) -> 
     with pytest.raises(SwarmError) as error:
         world.create("Key")
     assert error.value.code is ErrorCode.EXISTS
-    assert hint(error) == "to change its content, run swarm secret update key FILE"
+    assert hint(error) == "to change its content, run `swarm secret update key FILE`"
 
 
 @pytest.mark.parametrize(

@@ -155,7 +155,7 @@ def test_a_conflict_is_reported_until_a_promotion_ends_it(cluster: Cluster) -> N
 
     cluster.promote("w2")
     assert cluster.take_events() == [
-        "promote: w2 becomes the primary; it was on w1",
+        "promote: w2 becomes the primary directory; it was on w1",
         "resolve: the conflict is resolved; the primary is on w2",
     ]
     assert cluster.list_findings() == [] and cluster.scrape() == {}
@@ -194,7 +194,7 @@ def test_promoting_a_replica_or_an_empty_directory_emits_an_event(cluster: Clust
     cluster.promote("w2:snap")
     cluster.promote("w3", is_empty=True)
     assert cluster.take_events() == [
-        "promote: w2:snap becomes the primary; it was on w1",
+        "promote: w2:snap becomes the primary directory; it was on w1",
         "promote: starts empty on w3; it was on w2",
     ]
 

@@ -464,12 +464,12 @@ def test_scan_caches_sizes_and_measures_primary_only_on_request(tmp_path: Path) 
 
     assert measure(is_quick=True) == [0, 0]
     assert measure() == [0, 7]
-    assert measure(measured=["db"]) == [2, 7]
+    assert measure(volumes_to_measure=["db"]) == [2, 7]
     for name in (DATA, S1.name):
         (tmp_path / "db" / name / "table").write_text("longer")
-    assert measure(measured=["db"], is_quick=True) == [2, 7]
+    assert measure(volumes_to_measure=["db"], is_quick=True) == [2, 7]
     assert measure() == [0, 7]
-    assert measure(measured=["db"]) == [6, 7]
+    assert measure(volumes_to_measure=["db"]) == [6, 7]
 
 
 @given(st.data())

@@ -112,7 +112,7 @@ async def test_move_never_replaces_foreign_data_but_replaces_moved_away_data(tmp
         (tmp_path / "there/data/_data").mkdir(parents=True)
         (tmp_path / "there/data/_data/precious").write_text("of another system")
         found = await them.take()
-        assert "already has other data in a volume named data; `docker volume rm data`" in found.text
+        assert "already has other data in a volume named data; run `docker volume rm data`" in found.text
         assert (tmp_path / "there/data/_data/precious").exists()
         (tmp_path / "there/data/_data/precious").unlink()
         assert await them.take() == await them.take("last") == Done()

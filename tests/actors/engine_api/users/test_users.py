@@ -163,7 +163,7 @@ def test_docker_client_gets_a_displayable_permission_error() -> None:
             assert got.status == 403 and got.headers["api-version"]
             assert json.loads(got.body)["message"] == (
                 "vic is a viewer, but POST /containers/create of Docker's API requires an admin; an admin can "
-                "change the role with swarm user update vic --role admin"
+                "change the role with `swarm user update vic --role admin`"
             )
 
     assert run_world("refusal", story).violations == []
