@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import chain
 from unittest import mock
 
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from swarm.model.changes import Advance, Create, Transaction
@@ -55,6 +56,7 @@ def plan_as_new_leader(world: World) -> tuple[list[Transaction], int]:
 
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(actions(*CALM, *TROUBLE, *CHANGES), st.integers(0, 8), LOOKS)
+@example([("scale", 2)], 0, 1)
 def test_new_leader_plans_the_same_changes_with_and_without_slicing(
     script: list[Action], replicas: int, slots: int
 ) -> None:
@@ -65,7 +67,11 @@ def test_new_leader_plans_the_same_changes_with_and_without_slicing(
     with limit_slots_per_plan(slots):
         sliced, _ = plan_as_new_leader(player.world)
     assert bool(sliced) is bool(whole)
-    assert sliced == whole[: len(sliced)], "what is left of them follows once these are stored"
+    # One transaction creates the tasks of several slots, and a slice may end within it.
+    sliced_changes, whole_changes = list(chain(*sliced)), list(chain(*whole))
+    assert sliced_changes == whole_changes[: len(sliced_changes)], (
+        "the remaining changes are planned after these commit"
+    )
 
 
 @settings(max_examples=EXAMPLES, deadline=None)
