@@ -74,7 +74,7 @@ class AcceptingActor(Actor):
         except DialError as error:
             self._failure = error
         finally:
-            # Set both events on every exit path, so that neither `started` nor `stopping` waits forever after a failure.
+            # Set both events on every exit path, so that neither `on_start` nor `on_stop` waits forever after a failure.
             self._bound.set()
             self._unbound.set()
 

@@ -9,7 +9,7 @@ from swarm.model.ids import ID_RANDOM_BYTES, id_from_bytes
 
 
 class Entropy(Protocol):
-    """A source of random bytes for secrets, IDs for objects and numbers for jitter. It also implements `Ids`."""
+    """A source of random bytes for secrets, IDs for objects and numbers for jitter. It also implements `IdGenerator`."""
 
     def bytes(self, size: int) -> bytes:
         """Return `size` unpredictable bytes."""

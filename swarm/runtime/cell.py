@@ -168,7 +168,7 @@ class ActorCell:
         self.cancel_scope = trio.CancelScope()
 
     def request_stop(self, reason: str) -> None:
-        """Start a graceful stop: the current turn finishes, and then `stopping` runs.
+        """Start a graceful stop: the current turn finishes, and then `on_stop` runs.
 
         Anything still running after `shutdown_s` is canceled.
         """

@@ -86,7 +86,7 @@ class Scope:
     async def start(
         self, name: str, factory: Callable[[], Actor], *, restart: Restart = DEFAULT_RESTART_POLICY
     ) -> LocalRef:
-        """Start an actor and return its ref once `started` has finished. Exceptions from the factory or from `started`
+        """Start an actor and return its ref once `on_start` has finished. Exceptions from the factory or from `on_start`
         propagate.
         """
         self._check_can_add_child(name)
@@ -134,7 +134,7 @@ class Scope:
         self._body.cancel(reason)
 
     def cancel(self, reason: str) -> None:
-        """Cancel everything in the scope immediately, without running any actor's `stopping`."""
+        """Cancel everything in the scope immediately, without running any actor's `on_stop`."""
         self._set_stop_reason(reason)
         for child in self._children.values():
             if isinstance(child, Scope):

@@ -1,7 +1,6 @@
 """Handles the `control` actor's requests about volumes.
 
-`volume_requests` and `volume_directories` compute the changes for local volumes, and `csi_volume_requests.py` for CSI
-volumes.
+The decisions are in `plan/requests/volumes.py`, `plan/requests/volume_directories.py` and `plan/requests/csi_volumes.py`.
 """
 
 from __future__ import annotations
