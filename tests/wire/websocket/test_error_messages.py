@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from swarm.ports.network.free_ports import free_port
-from swarm.wire.websocket.error_messages import explain_os_error
+from swarm.wire.websocket.error_messages import explain_os_error, explain_upgrade_error
 from swarm.wire.websocket.tls import explain_tls_error
 
 
@@ -31,3 +31,7 @@ def test_unknown_tls_error_is_quoted_and_other_errors_are_ignored() -> None:
     assert explain_tls_error(ConnectionResetError()) == ""
     for broke_off in (ssl.SSLEOFError(8, "EOF"), ssl.SSLZeroReturnError(6, "closed")):  # as OpenSSL 1.1 and 3 report it
         assert explain_tls_error(broke_off) == ""
+
+
+def test_upgrade_error_without_a_message_is_named_by_its_class() -> None:
+    assert explain_upgrade_error(trio.BrokenResourceError()).endswith(": BrokenResourceError")
