@@ -67,7 +67,7 @@ QUARANTINE_DELAY_S = 0.1
 
 
 @frozen
-class _ProposalFinished(Message):
+class _PlanProposalFinished(Message):
     """A message with the outcome of a planner's proposal. `results` is None if the outcome is unknown. `keys` includes
     the keys that the plan deferred.
     """
@@ -171,8 +171,8 @@ class ControlLoop(Actor, Generic[M]):
         self._arm_timer()
         self._plan_slice()
 
-    @handles(_ProposalFinished)
-    def handle_proposal_finished(self, message: _ProposalFinished, turn: Turn[None]) -> None:
+    @handles(_PlanProposalFinished)
+    def handle_proposal_finished(self, message: _PlanProposalFinished, turn: Turn[None]) -> None:
         """Replan the keys of refused transactions, immediately at first and with backoff after repeated refusals."""
         if self._view is None:
             return  # The proposal predates a restart of this actor, and this instance replans everything anyway.
@@ -343,12 +343,12 @@ class ControlLoop(Actor, Generic[M]):
 
     def _make_outcome_message(self, keys: tuple[str, ...], call: Call[tuple[TransactionResult, ...]]) -> Message:
         if call.error is None:
-            return _ProposalFinished(keys, call.value)
+            return _PlanProposalFinished(keys, call.value)
         if call.error.code is ErrorCode.NOT_LEADER:
             return _LeadershipLost(call.error.text)
         # The term fences a repeated proposal, so retrying is safe even if leadership was lost.
         log.info("%s: the outcome of a proposal is unknown: %r", self._planner.name, call.error)
-        return _ProposalFinished(keys, None)
+        return _PlanProposalFinished(keys, None)
 
     # --- wakes -----------------------------------------------------------------------------------------------------
     def _arm_timer(self) -> None:

@@ -31,7 +31,7 @@ from swarm.actors.raft.messages import (
     TransferLeadership,
     WatchLeadership,
 )
-from swarm.actors.raft.parts import LogBatchWritten, LogWriteFailed, RaftDriver, Tick
+from swarm.actors.raft.parts import DiskWritesFailing, LogBatchWritten, RaftDriver, Tick
 from swarm.actors.raft.peers import LinkLost, LinkUp, PeerLinks, RaftPeers
 from swarm.actors.raft.pump import ProcessRaftReady
 from swarm.actors.raft.start import MemberStartOptions, load_initial_state, to_core_member
@@ -238,8 +238,8 @@ class RaftMember(Actor):
         with self._parts.drive_core():
             self._parts.on_written(message.batch)
 
-    @handles(LogWriteFailed)
-    def handle_write_refused(self, message: LogWriteFailed, turn: Turn[None]) -> None:
+    @handles(DiskWritesFailing)
+    def handle_write_refused(self, message: DiskWritesFailing, turn: Turn[None]) -> None:
         """Record that a disk write failed. The write is retried every second."""
         with self._parts.drive_core():
             self._parts.on_write_failure(message.text)

@@ -60,7 +60,7 @@ class LogBatchWritten(Message):
 
 
 @frozen
-class LogWriteFailed(Message):
+class DiskWritesFailing(Message):
     """A notification that writes to the disk are currently failing."""
 
     text: str
@@ -68,7 +68,7 @@ class LogWriteFailed(Message):
 
 class RaftDriver:
     """The components that connect the Raft core to the outside world. `actor` must forward each `Tick`, `LogBatchWritten` and
-    `LogWriteFailed` to this object.
+    `DiskWritesFailing` to this object.
     """
 
     def __init__(
@@ -206,4 +206,4 @@ class RaftDriver:
             self.disk.mark_processed(len(batch))
 
     async def _notify_write_failed(self, text: str) -> None:
-        await self._actor.tell_self(LogWriteFailed(text))
+        await self._actor.tell_self(DiskWritesFailing(text))

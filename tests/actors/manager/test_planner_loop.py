@@ -15,7 +15,7 @@ from swarm.actors.manager.planner_loop import (
     QUARANTINE_DELAY_S,
     UNTHROTTLED_QUARANTINES_MAX,
     ControlLoop,
-    _ProposalFinished,
+    _PlanProposalFinished,
 )
 from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
@@ -260,9 +260,9 @@ async def test_messages_left_by_a_crashed_incarnation_are_ignored(autojump_clock
         loop = await scope.start("loop", lambda: live(store))
         await trio.sleep(1)
         with step():
-            assert loop.offer(_ProposalFinished(None, None))  # type: ignore[arg-type]  # a bug of the loop itself
+            assert loop.offer(_PlanProposalFinished(None, None))  # type: ignore[arg-type]  # a bug of the loop itself
             assert loop.offer(Committed(VIEW, (event("late"),), Version(2)))
-            assert loop.offer(_ProposalFinished(("a",), None))
+            assert loop.offer(_PlanProposalFinished(("a",), None))
         await trio.sleep(1)
         assert planner.planned == [("a",), ("a",)], "the second life planned everything"
         assert len(lives) == 2, "nothing crashed it"
