@@ -87,7 +87,7 @@ class MemoryNetwork:
     def __init__(self) -> None:
         self.listeners: dict[str, MemoryListener] = {}
         self.connections: list[tuple[MemoryTransport, MemoryTransport]] = []
-        """Both ends (dialer, acceptor) of every connection ever made, in order."""
+        """The (dialer, acceptor) pair of every connection that was made, in order of creation."""
         self._next_port = EPHEMERAL_PORT_BASE
 
     def net(self, peer: Peer, host: str) -> MemoryNet:
