@@ -340,10 +340,13 @@ async def test_library_server_can_echo_ping_fragment_and_close() -> None:
     async with dial_library_server() as (client, server, stream), trio.open_nursery() as nursery:
         for size in (0, 125, 126, 1025, 65_535, 65_536, 500_001):
             message = os.urandom(size)
-            nursery.start_soon(client.send, message)
-            assert await server.get_message() == message
-            nursery.start_soon(server.send_message, message)
-            assert await client.receive() == message
+            # A message can arrive before its send has returned. Wait for the senders, because the raw frames below
+            # bypass the library's send lock.
+            async with trio.open_nursery() as senders:
+                senders.start_soon(client.send, message)
+                assert await server.get_message() == message
+                senders.start_soon(server.send_message, message)
+                assert await client.receive() == message
 
         async def ping_between_fragments_then_close() -> None:
             frames = FrameProtocol(False, [])
