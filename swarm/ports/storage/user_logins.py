@@ -64,9 +64,7 @@ def select_context(name: str) -> None:
 
 def load_login(name: str) -> UserLogin:
     """Load the saved login of a context. Raises NOT_FOUND, or PRECONDITION if its files are corrupt."""
-    if name not in list_contexts():
-        hint = "swarm context ls lists the contexts; swarm login HOST:PORT TOKEN creates one"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no context {name!r} on this machine", {"hint": hint})
+    _check_context_exists(name)
     try:
         about = json.loads(disk.read_bytes(_get_login_file_path(name, _ABOUT)))
         parts = [disk.read_bytes(_get_login_file_path(name, part)) for part in (_CERTIFICATE, _KEY, _ROOT)]
@@ -96,13 +94,19 @@ def save_login(login: UserLogin) -> None:
 
 
 def remove_logins(context_names: Sequence[str]) -> None:
-    """Delete these logins from this machine."""
+    """Delete these logins from this machine, even if their files are corrupt. If a name is unknown, delete nothing."""
     for name in context_names:
-        load_login(name)
-    for name in context_names:
+        _check_context_exists(name)
+    for name in set(context_names):
         shutil.rmtree(os.path.join(get_contexts_path(), name))
         if get_current_context() == name:
             select_context(LOCAL_CONTEXT)
+
+
+def _check_context_exists(name: str) -> None:
+    if name not in list_contexts():
+        hint = "run `swarm context ls` to list the contexts, or `swarm login HOST:PORT TOKEN` to create one"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no context {name!r} on this machine", {"hint": hint})
 
 
 def _get_login_file_path(name: str, file_name: str) -> str:
