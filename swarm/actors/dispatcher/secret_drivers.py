@@ -62,8 +62,13 @@ async def dial_secret_driver(ports: PluginPorts, name: str) -> trio.abc.Stream |
     answer = await read_body(response, RESPONSE_BYTES_MAX)
     if response.status != 200:
         return None
-    plugin = json.loads(answer)
-    return await ports.dial_plugin(f"{plugin['Id']}/{plugin['Config']['Interface']['Socket']}")
+    try:
+        plugin = json.loads(answer)
+        socket = f"{plugin['Id']}/{plugin['Config']['Interface']['Socket']}"
+    except (ValueError, KeyError, TypeError):
+        text = f"the leader's Docker Engine returned an invalid description of the plugin {name}"
+        raise SwarmError(ErrorCode.UNAVAILABLE, text) from None
+    return await ports.dial_plugin(socket)
 
 
 def build_secret_request(view: StoreView, file: ClusterFile, task_id: TaskId) -> dict[str, Any]:

@@ -179,6 +179,7 @@ class Machine:
     sockets: tuple[str, ...]
     nursery: trio.Nursery
     has_engine: bool = True
+    plugin_json: bytes = b'{"Id": "abc", "Config": {"Interface": {"Socket": "s.sock"}}}'
     dialed: list[str] = field(factory=list)
 
     async def dial_plugin(self, socket: str) -> trio.abc.Stream | None:
@@ -193,7 +194,7 @@ class Machine:
     async def engine(self, request: HttpRequest) -> Response:
         if request.path != "/plugins/org/vault:1/json":
             return Response(404, (), b'{"message": "plugin not found"}')
-        return Response(200, (), b'{"Id": "abc", "Config": {"Interface": {"Socket": "s.sock"}}}')
+        return Response(200, (), self.plugin_json)
 
 
 @pytest.mark.parametrize(
@@ -214,4 +215,13 @@ async def test_plugins_are_found_where_the_engine_finds_them(
         found = await dial_secret_driver(machine, name)
         assert (found is not None) == (dialed is not None)
         assert dialed is None or machine.dialed == dialed
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("plugin_json", [b"", b"\xff", b"[]", b'{"Id": "abc"}', b'{"Id": "abc", "Config": null}'])
+async def test_malformed_plugin_description_makes_the_driver_unavailable(plugin_json: bytes) -> None:
+    async with trio.open_nursery() as nursery:
+        with pytest.raises(SwarmError, match="org/vault:1") as caught:
+            await dial_secret_driver(Machine((), nursery, plugin_json=plugin_json), "org/vault:1")
+        assert caught.value.code is ErrorCode.UNAVAILABLE
         nursery.cancel_scope.cancel()
