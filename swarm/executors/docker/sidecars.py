@@ -49,10 +49,8 @@ class SidecarTarget:
         )
         found = find_newest_by_task_prefix(running, f"{name}.{self.workload.slot or self.workload.node_id}.")
         if found is None:
-            raise TemporaryError(
-                f"waiting for {name}.{self.workload.slot or 'this node'}, whose network this task shares, to start on "
-                "this node"
-            )
+            target = f"{name}.{self.workload.slot}" if self.workload.slot else name  # global tasks have no slot
+            raise TemporaryError(f"waiting for {target}, whose network this task shares, to start on this node")
         return f"{CONTAINER_MODE_PREFIX}{found['Id']}"
 
     async def wait_for_exit(self, container: Mapping[str, Any]) -> str:
