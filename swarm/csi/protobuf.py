@@ -21,7 +21,7 @@ _SIGN_BIT = 1 << 63
 
 def encode(schema: MessageSchema, values: Mapping[str, Any]) -> bytes:
     """Serialize a message. Zeros and empty strings are omitted, as the format specifies."""
-    assert values.keys() <= schema.keys(), "a message must have only the fields in its table"
+    assert values.keys() <= schema.keys(), "a message must have only the fields that its schema defines"
     out = bytearray()
     for name, (number, kind) in schema.items():
         value = values.get(name)
@@ -107,7 +107,7 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << 7 * shift
         if byte < 0x80:
             return value % (1 << 64), offset + shift + 1
-    raise ValueError("the message is truncated within a number")
+    raise ValueError("the protobuf message ends in the middle of a varint")
 
 
 def _read_value(data: bytes, offset: int, wire_type: int) -> tuple[int | bytes | None, int]:
@@ -125,5 +125,5 @@ def _read_value(data: bytes, offset: int, wire_type: int) -> tuple[int | bytes |
     else:
         raise ValueError(f"unknown wire type {wire_type}")
     if end > len(data):
-        raise ValueError("the message is truncated within a field")
+        raise ValueError("the protobuf message ends in the middle of a field")
     return value, end

@@ -156,15 +156,15 @@ class WireGuard:
         if why := self._links.describe_unavailability("ip", "wg", "nft"):
             return why
         if not self._inside and host_uses_subnet(MESH_SUBNET, "swarm-"):
-            return f"this host already uses addresses in {MESH_SUBNET}, which the tunnels need"
+            return f"this host already uses addresses in {MESH_SUBNET}, the WireGuard tunnels' subnet"
         if not self._try_claim_tunnels():
-            return "another node on this host owns the tunnels"
+            return "another node on this host already manages the WireGuard tunnels"
         if await self._has_kernel_support() or find_tool(USERSPACE_PROGRAM) is not None:
             return ""
         self.release()
         return (
-            f"the kernel has no WireGuard, and {USERSPACE_PROGRAM} is not installed (Debian: apt-get install "
-            f"{USERSPACE_PROGRAM})"
+            f"the kernel does not support WireGuard, and {USERSPACE_PROGRAM} is not installed (Debian: apt-get "
+            f"install {USERSPACE_PROGRAM})"
         )
 
     def _try_claim_tunnels(self) -> bool:

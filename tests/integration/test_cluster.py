@@ -227,11 +227,11 @@ def test_single_use_token_admits_only_one_node(cluster: LocalCluster) -> None:
 
 def test_busy_foreign_or_already_joined_state_directory_is_rejected(shared: LocalCluster, tmp_path: Path) -> None:
     busy = shared.attempt("up", "--state-dir", str(shared.directory / "m"), "--detach")
-    assert busy.returncode == 1 and "already runs" in busy.stderr
+    assert busy.returncode == 1 and "is already running" in busy.stderr
     (tmp_path / "photos").mkdir()
     (tmp_path / "photos" / "cat.jpg").write_text("miaow")
     foreign = shared.attempt("up", "--state-dir", str(tmp_path / "photos"), "--detach")
-    assert foreign.returncode == 1 and "holds no node" in foreign.stderr
+    assert foreign.returncode == 1 and "is not a node's state directory" in foreign.stderr
     assert [entry.name for entry in (tmp_path / "photos").iterdir()] == ["cat.jpg"]
     joined = shared.attempt(
         "join", shared.addresses["m"], "--state-dir", str(shared.directory / "w"), "--detach",

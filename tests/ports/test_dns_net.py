@@ -115,7 +115,7 @@ async def test_serve_fails_cleanly_if_udp_or_tcp_port_is_taken(kind: socket.Sock
         other.bind((HERE, net.port))
         if kind is socket.SOCK_STREAM:
             other.listen()
-        with pytest.raises(DnsListenError, match=f"{HERE} port {net.port}: another program is listening"):
+        with pytest.raises(DnsListenError, match=f"{HERE} port {net.port}: another program is already listening"):
             await net.serve(HERE, LOOPBACK, echo)
     with trio.move_on_after(0.05) as serving:
         await net.serve(HERE, LOOPBACK, echo)

@@ -161,7 +161,7 @@ def _read_directives(file: Path) -> list[list[str]]:
 
 def _describe_bind_error(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
-        return "another program is listening there"
+        return "another program is already listening on this address and port"
     return (error.strerror or str(error)).lower()
 
 

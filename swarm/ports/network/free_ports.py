@@ -38,13 +38,13 @@ def free_port(ports: range = CANDIDATE_PORTS) -> int:
     servers do.
     """
     entropy = SystemEntropy()
-    drawn_from = exclude_ephemeral_ports(_read_ephemeral_range(), ports)
+    candidates = exclude_ephemeral_ports(_read_ephemeral_range(), ports)
     for _ in range(RESERVE_ATTEMPTS_MAX):
-        port = entropy.integer(drawn_from.start, drawn_from.stop - 1)
+        port = entropy.integer(candidates.start, candidates.stop - 1)
         if _reserve_port(port):
             return port
     raise RuntimeError(
-        f"no free port found in {RESERVE_ATTEMPTS_MAX} attempts between {drawn_from.start} and {drawn_from.stop}"
+        f"no free port found between {candidates.start} and {candidates.stop} after {RESERVE_ATTEMPTS_MAX} attempts"
     )
 
 

@@ -301,8 +301,11 @@ class NetworkDevices:
         try:
             await self._run_network_tool("ip", "-batch", "-", stdin=commands)
         except LinkError as error:
-            help = "`modprobe vxlan`; some distributions have it in another package, such as linux-modules-extra"
-            raise LinkError(f"the kernel cannot create VXLAN tunnels between nodes ({help}): {error}") from None
+            hint = (
+                "run `modprobe vxlan`; some distributions ship the vxlan module in a separate package, such as "
+                "linux-modules-extra"
+            )
+            raise LinkError(f"the kernel cannot create VXLAN tunnels between nodes ({hint}): {error}") from None
 
     async def has_table(self, family: str, name: str) -> bool:
         """Return True if an nftables table with this name exists and has rules."""

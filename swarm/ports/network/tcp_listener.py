@@ -18,12 +18,12 @@ async def listen_tcp(host: str, port: int) -> AsyncIterator[trio.SocketListener]
     """
     address = await resolve_host(host)
     if not address:
-        raise DialError(f"cannot listen at {host}, port {port}: cannot resolve {host}")
+        raise DialError(f"cannot listen on {host}, port {port}: cannot resolve {host}")
     try:
         (listener,) = await trio.open_tcp_listeners(port, host=address)
     except OSError as error:
         raise DialError(
-            f"cannot listen at {address}, port {port}: {error.strerror or error}; choose another address with --http"
+            f"cannot listen on {address}, port {port}: {error.strerror or error}; choose another address with --http"
         ) from error
     async with listener:
         yield listener

@@ -40,7 +40,9 @@ def describe_missing_tools(tools: Iterable[str]) -> str:
     """Return a message that names the missing tools and how to install them, or "" if all are installed."""
     missing = [tool for tool in tools if find_tool(tool) is None]
     packages = dict.fromkeys(_PACKAGE_BY_TOOL.get(tool, "iproute2") for tool in missing)
-    return f"{', '.join(missing)} is not installed (Debian: apt-get install {' '.join(packages)})" if missing else ""
+    verb = "is" if len(missing) == 1 else "are"
+    hint = f"Debian: apt-get install {' '.join(packages)}"
+    return f"{', '.join(missing)} {verb} not installed ({hint})" if missing else ""
 
 
 async def run_tool(

@@ -26,7 +26,7 @@ class RelayPlane:
     """A `DataPlane` that forwards clients to other nodes through the userspace relay."""
 
     def __init__(self) -> None:
-        self.why_not = "a relay forwards clients to other nodes"
+        self.why_not = "a userspace relay forwards client connections to other nodes"
         self.problem = ""
         self._relay = RelayProcess()
         self._topology: MeshTopology | None = None

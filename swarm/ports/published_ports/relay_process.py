@@ -55,7 +55,7 @@ class RelayProcess:
         named = {f"{protocol} {port}": (protocol, port) for protocol, port in changes}
         answer = await self._send_command({name: changes[place] for name, place in named.items()})
         if answer is None:
-            return dict.fromkeys(named.values(), "the relay has exited")
+            return dict.fromkeys(named.values(), "the port relay process has exited")
         refused = {named[name]: why for name, why in answer.items()}
         self._destinations = {place: to for place, to in destinations.items() if place not in refused}
         return refused

@@ -97,7 +97,7 @@ class SystemDataPlane:
         try:
             self.why_not = links.describe_unavailability("ip", "bridge", "nft")
             if not self.why_not and host_uses_subnet(MESH_SUBNET, "swarm-"):
-                self.why_not = f"this host already uses addresses in {MESH_SUBNET}, which published ports need"
+                self.why_not = f"this host already uses addresses in {MESH_SUBNET}, the routing mesh's subnet"
             if not self.why_not and not self._is_supported:
                 await links.check_support(build_mesh_rules(), SUPPORT_CHECK_TIMEOUT_S)
                 self._is_supported = True
@@ -167,7 +167,7 @@ class SystemDataPlane:
             exact = {target for target in targets if target.address != LOCAL_ADDRESSES}
             targets = exact | {evolve(target, address=address) for target in targets - exact for address in here}
         try:
-            with translate_parse_errors("the kernel's list of flows"):
+            with translate_parse_errors("the kernel's list of conntrack flows"):
                 await threads.run_sync(delete_conntrack_flows, targets)
         except OSError as error:
             raise LinkError(f"cannot delete conntrack flows: {error.strerror}") from None

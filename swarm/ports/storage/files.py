@@ -150,11 +150,11 @@ def lock_directory(root: Path) -> DiskFiles:
         os.close(lock)
         if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
             raise _make_state_dir_error(root / LOCK_FILE_NAME, "locked", error) from None
-        who = f"process {holder}" if holder else "another process"
+        lock_owner = f"process {holder}" if holder else "another process"
         raise StateDirError(
             ErrorCode.EXISTS,
-            f"a node already runs with the state directory {root} ({who}): keep using that node, stop it with "
-            f"`swarm stop{format_state_dir_flag(root)}`, or specify another directory with --state-dir",
+            f"a node is already running with the state directory {root} ({lock_owner}): keep using that node, "
+            f"stop it with `swarm stop{format_state_dir_flag(root)}`, or specify another directory with --state-dir",
             {"pid": holder, "path": str(root)},
         ) from None
     try:

@@ -61,8 +61,9 @@ def check_no_foreign_files(root: Path) -> None:
         name for name in names - {_LOST_AND_FOUND} if name.removesuffix(TEMPORARY_SUFFIX) not in _NODE_ENTRY_NAMES
     )
     if others and NODE_FILE not in names:
+        file_names = ", ".join(others[:3]) + (", ..." if len(others) > 3 else "")
         raise StateDirError(
             ErrorCode.PRECONDITION,
-            f"{root} is not empty and holds no node ({', '.join(others[:3])}{', ...' if len(others) > 3 else ''}): specify an "
-            "empty or new directory with --state-dir",
+            f"{root} is not empty and is not a node's state directory (it contains {file_names}): specify an empty or "
+            "new directory with --state-dir",
         )

@@ -67,9 +67,8 @@ class Blob:
             raise BlobError(f"one node reports the blob's size as {size} bytes and another as {self.size}")
         free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
         if size - self.have > max(0, free):
-            raise BlobDiskFull(
-                f"a layer needs {format_megabytes(size - self.have)}, and {format_megabytes(max(0, free))} are free"
-            )
+            needed, available = format_megabytes(size - self.have), format_megabytes(max(0, free))
+            raise BlobDiskFull(f"an image layer needs {needed} of disk space, but only {available} is free")
         self.size = size
         if self.depth == UNKNOWN_SIZE_OR_DEPTH:
             self.depth = depth

@@ -96,9 +96,9 @@ def decode_node(data: bytes) -> NodeFile:
     plain = parse_json(data)
     if not isinstance(plain, dict):
         raise ValueError("the file is not a JSON object")
-    written_by = plain.get("format", NODE_FILE_FORMAT)
-    if not isinstance(written_by, int) or written_by > NODE_FILE_FORMAT:
-        raise NewerFormatError(f"was written by a newer version of swarm (format {written_by})")
+    file_format = plain.get("format", NODE_FILE_FORMAT)
+    if not isinstance(file_format, int) or file_format > NODE_FILE_FORMAT:
+        raise NewerFormatError(f"was written by a newer version of swarm (format {file_format})")
     try:
         node = _CONVERTER.structure(plain, NodeFile)
     except cattrs.BaseValidationError as error:

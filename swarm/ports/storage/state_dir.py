@@ -105,20 +105,20 @@ class StateDir:
         if found is None:
             raise StateDirError(
                 ErrorCode.NOT_FOUND,
-                f"{self.root} holds no node: create a cluster with `swarm up` or join one with `swarm join`",
+                f"{self.root} contains no node state: create a cluster with `swarm up` or join one with `swarm join`",
             )
         return found
 
     def require_empty(self) -> None:
         """Raise EXISTS if the directory already belongs to a cluster."""
-        found = self.node()
-        if found is not None:
+        node = self.node()
+        if node is not None:
             flag = format_state_dir_flag(self.root)
             raise StateDirError(
                 ErrorCode.EXISTS,
-                f"{self.root} already belongs to node {found.node_id} of cluster {found.cluster_id}: start it with "
-                f"`swarm up{flag}`, remove the node from its cluster with `swarm leave{flag}`, or use another directory with "
-                "--state-dir",
+                f"{self.root} already belongs to node {node.node_id} of cluster {node.cluster_id}: start that node "
+                f"with `swarm up{flag}`, remove the node from its cluster with `swarm leave{flag}`, or use another "
+                "directory with --state-dir",
             )
 
     def require_new(self) -> None:
@@ -362,7 +362,7 @@ def open_state_dir(path: Path) -> StateDir:
     if len(os.fsencode(root / SOCKET_NAME)) > SOCKET_PATH_BYTES_MAX:
         raise StateDirError(
             ErrorCode.PRECONDITION,
-            f"the path {root} is too long: including the socket's name, it must fit into "
+            f"the path {root} is too long: together with the socket's file name, the path must not exceed "
             f"{SOCKET_PATH_BYTES_MAX} bytes; specify a shorter path with --state-dir",
         )
     check_no_foreign_files(root)

@@ -123,7 +123,7 @@ def _refuse_copied_links(directory: str) -> None:
             continue
         if info.st_mtime == COPIED_LINK_MTIME:
             raise tarfile.TarError(
-                f"{shorten_path(path)!r} is a symbolic link that an earlier copy created, and is not followed; "
+                f"{shorten_path(path)!r} is a symbolic link that an earlier copy created, so it will not be followed; "
                 "remove the link, or specify the directory that it points to"
             )
         followed += 1
@@ -197,7 +197,9 @@ class _ArchiveExtraction:
             os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
             if os.lstat(temporary, dir_fd=parent).st_mtime != COPIED_LINK_MTIME:
                 link = shorten_path("/".join(parts))
-                raise tarfile.TarError(f"cannot create {link!r}: the file system does not store the times of links")
+                raise tarfile.TarError(
+                    f"cannot create {link!r}: the file system does not store timestamps of symbolic links"
+                )
 
     def add_hard_link(self, parts: _PathComponents, original: _PathComponents) -> None:
         if "/".join(original) not in self._created:

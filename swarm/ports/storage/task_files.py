@@ -134,8 +134,8 @@ class DiskTaskFiles:
             try:
                 return await threads.run_sync(function)
             except OSError as error:
-                where = error.filename or self._root
-                text = f"cannot use {where} for a task's secrets and configs: {error.strerror or error}"
+                path = error.filename or self._root
+                text = f"cannot use {path} for a task's secrets and configs: {error.strerror or error}"
                 raise TaskFilesFailed(text) from None
 
     def _iter_node_directories(self) -> Iterator[Path]:

@@ -81,7 +81,7 @@ class Vault:
         if data is None or name not in SECRET_FILES or not data.startswith(SEALED_PREFIX):
             return data
         if self._sealer is None:
-            text = f"{self.root / name} is sealed: this manager is locked"
+            text = f"cannot decrypt {self.root / name}: this manager is locked"
             raise StateDirError(ErrorCode.PRECONDITION, text, {"hint": "run `swarm unlock` and enter the unlock key"})
         try:
             return self._sealer.open(data[len(SEALED_PREFIX) :], name.encode())
@@ -239,7 +239,7 @@ class Vault:
                 int(found.get("certificate_generation", 0)),  # earlier versions never replaced the certificate
             )
             if not keys if lock.is_locked else len(keys) % DATA_KEY_BYTES:
-                raise ValueError("file keys are missing")
+                raise ValueError("the file encryption keys are missing")
         except (ValueError, KeyError, TypeError, OverflowError) as error:
             raise self._make_corruption_error(LOCK_FILE, f"{type(error).__name__}") from None
         return lock

@@ -30,7 +30,7 @@ class PidCapacity:
         """Return the reason no more processes should be started now, or an empty string if there is capacity."""
         for used, limit in self._read_usage():
             if 0 < limit < used + min(RESERVED_PIDS_MAX, RESERVED_PIDS_FRACTION * limit):
-                return f"no room for more processes on this node: {used:,} of {limit:,} are in use"
+                return f"this node is too close to its process limit: {used:,} of {limit:,} PIDs are in use"
         return ""
 
     def _read_usage(self) -> list[tuple[int, int]]:

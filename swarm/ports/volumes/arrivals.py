@@ -29,7 +29,8 @@ def create_staging_directory(data: Path) -> Path:
     real = resolve_root(data)
     if _is_mount_point(real):
         raise TreeCopyError(
-            f"{real} is a mount point, which a volume move cannot replace; make {data} a link to a directory inside it"
+            f"{real} is a mount point, which a volume move cannot replace; make {data} a symbolic link to a "
+            "directory inside the mount point"
         )
     incoming = real.with_name(real.name + INCOMING.removeprefix(DATA))
     incoming.mkdir(0o700)

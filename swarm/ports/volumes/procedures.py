@@ -152,20 +152,24 @@ def check_send_source(storage: VolumeStorage, volume: str, generation: Generatio
     """
     folder = _open_volume_folder(storage, volume)
     if folder is None or not folder.has(DATA):
-        raise VolumeError(f"volume {volume} is not on its node")
+        raise VolumeError(f"volume {volume} does not exist on the source node")
     stored = folder.read_marker(DATA)
     if stored is None:
         if generation is not None:
-            raise VolumeError(f"volume {volume} has no marker on its node: it was deleted and created again")
+            raise VolumeError(
+                f"volume {volume} was deleted and recreated on the source node: its generation marker is missing"
+            )
         return
     # A target that has restarted may repeat the final pass after the source was superseded.
     is_repeated = (
         bool(successor) and stored.marker.role is DirectoryRole.SUPERSEDED and stored.marker.successor == successor
     )
     if stored.marker.role is not DirectoryRole.PRIMARY and not is_repeated:
-        raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary directory")
+        raise VolumeError(f"volume {volume} is marked as {stored.marker.role.value} on the source node, not as primary")
     if generation is not None and stored.token != generation.token:
-        raise VolumeError(f"volume {volume} has a different generation on its node than the managers expect")
+        raise VolumeError(
+            f"the data of volume {volume} on the source node is not the generation that the managers expect"
+        )
 
 
 def start_final_pass(storage: VolumeStorage, volume: str) -> None:
@@ -259,18 +263,24 @@ def supersede(storage: VolumeStorage, volume: str, token: str, successor: str) -
     with storage.lock(volume):
         stored = folder.read_marker(DATA)
         if not folder.has(DATA) or token != ("" if stored is None else stored.token):
-            raise VolumeError(f"volume {volume} has a different generation on its node than the managers expect")
+            raise VolumeError(
+                f"the data of volume {volume} on the source node is not the generation that the managers expect"
+            )
         if stored is not None and stored.marker.role is not DirectoryRole.PRIMARY:
             if stored.marker.role is DirectoryRole.SUPERSEDED and stored.marker.successor == successor:
                 return
-            raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary directory")
+            raise VolumeError(
+                f"volume {volume} is marked as {stored.marker.role.value} on the source node, not as primary"
+            )
         folder.check_not_in_use()
         last_pass = storage.read_note(volume, _LAST_PASS_NOTE)
         if last_pass is None:
-            raise VolumeError(f"volume {volume} has no record of the last pass; its disk may be full")
+            raise VolumeError(
+                f"the final copy pass of volume {volume} was not recorded; the source node's disk may be full"
+            )
         # The marker's time becomes the baseline for later writes, so earlier ones must be found now.
         if storage.is_written_since(volume, DATA, last_pass.written_at_ns):
-            raise VolumeError(f"volume {volume} was written to after the last pass")
+            raise VolumeError(f"volume {volume} was written to after the final copy pass")
         generation = None if stored is None else stored.marker.generation
         folder.write_marker(DATA, StoredMarker(VolumeMarker(DirectoryRole.SUPERSEDED, generation, successor)))
 
@@ -439,7 +449,9 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
         if name == DATA:
             folder.check_not_in_use()
             if not is_forced and (reason := folder.explain_need_for_force()):
-                raise VolumeError(f"{_describe_directory(volume, location)} {reason}; deleting it must be forced")
+                raise VolumeError(
+                    f"{_describe_directory(volume, location)} {reason}, so it can be deleted only by force"
+                )
         folder.move_to_trash(name)
         if name == DATA:
             folder.create_data()
@@ -487,7 +499,7 @@ def _make_mismatch_error(volume: str, location: str) -> VolumeError:
 
 
 def _make_replica_gone_error(volume: str) -> ReplicaGone:
-    return ReplicaGone(f"the copy of volume {volume} no longer exists: it has been deleted")
+    return ReplicaGone(f"the replica of volume {volume} no longer exists: it has been deleted")
 
 
 class _VolumeFolder:
@@ -592,7 +604,7 @@ class _VolumeFolder:
         """Return the reason why `_data` can be deleted only with force, or an empty string if force is not needed."""
         directory = self._scan_data(None)
         if directory.marker.role is DirectoryRole.PRIMARY:
-            return "is a primary"
+            return "is marked as primary"
         if directory.marker.role is DirectoryRole.UNMARKED and not directory.is_empty:
             return "has data that the cluster does not track"
         return "was written to after it was superseded" if self._is_written_after_marker() else ""
@@ -721,14 +733,16 @@ class _VolumeFolder:
             name = base_name if number == 1 else f"{base_name}-{number}"
             if not self._storage.create_volume(name, {}).is_opaque and _VolumeFolder(self._storage, name).is_vacant():
                 return _VolumeFolder(self._storage, name)
-        raise VolumeError(f"there are too many volumes named like {base_name}; delete some with `docker volume rm`")
+        raise VolumeError(
+            f"too many volumes have names that start with {base_name}; delete some with `docker volume rm`"
+        )
 
     def _decide_displacement(self, new_marker: VolumeMarker) -> DisplacedDataAction:
         is_empty = not self.has(DATA) or self._storage.is_empty(self.volume, DATA)
         decision = rules.decide_displacement(self.read_marker(DATA), new_marker, is_empty=is_empty)
         if decision is DisplacedDataAction.REFUSE:
             raise VolumeError(
-                f"volume {self.volume} has a primary directory on this node that is not older than the new data"
+                f"cannot replace volume {self.volume}: the primary data on this node is not older than the incoming data"
             )
         return decision
 

@@ -163,10 +163,10 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
             while part := next(rest):
                 spool.write(part)
                 if time.monotonic() > until:
-                    what = (
-                        f"so much data has changed that a copy would pause the containers for more than {limit_s:g} s"
+                    raise PauseTooLong(
+                        "so much data has changed that a snapshot would pause the containers for more than "
+                        f"{limit_s:g} s; use XFS or btrfs to shorten the pause"
                     )
-                    raise PauseTooLong(f"{what}; use XFS or btrfs to shorten the pause")
             spool.seek(0)
     except BaseException:
         discard_snapshots(found)

@@ -85,7 +85,7 @@ class TreeReceiver:
             if "needs" in entry:
                 raise NotEnoughSpace(entry["needs"])
             if entry["base"] not in (0, self.number):
-                raise TreeCopyError("the other node sent changes that are based on a different copy")
+                raise TreeCopyError("the other node sent incremental changes that are based on a different copy pass")
             self._next, self.number = entry["number"], 0
             if not entry["base"]:
                 tree_files.clear_directory(self.root)
@@ -182,7 +182,7 @@ class TreeReceiver:
     def _finish_pass(self) -> None:
         """Remove obsolete entries, set owners, modes and times (directories last), and flush the changes."""
         if "." not in self._named:
-            raise TreeCopyError("the copy ended early")
+            raise TreeCopyError("the copy pass ended without an entry for the root directory")
         # Only the top of each obsolete subtree is listed: the paths below it may be too long to use.
         obsolete = [
             found.name

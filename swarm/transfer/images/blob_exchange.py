@@ -70,7 +70,7 @@ class ImageRecompressed(BlobError):
     """
 
     def __init__(self, digest: str) -> None:
-        super().__init__(f"the image is only available as {digest}")
+        super().__init__(f"the image is available only with recompressed layers, as {digest}")
         self.digest = digest
 
 
@@ -200,7 +200,7 @@ class BlobExchange:
                     raise recompressed
                 is_cut_off = set(sources.holders) <= unreachable.keys()
                 if is_cut_off and not received:
-                    raise HoldersUnreachable("no node that has it accepts connections")
+                    raise HoldersUnreachable("no node that has the image accepts connections")
                 if trio.current_time() > progress_at + STALL_TIMEOUT_S:
                     raise HoldersUnreachable(reason) if is_cut_off else BlobError(reason)
                 refuses_redirects = True

@@ -87,7 +87,7 @@ class LoopbackRegistry:
         if not hmac.compare_digest(request.header("Authorization").encode(), self._expected_authorization):
             headers = (("WWW-Authenticate", 'Basic realm="swarm"'),)
             return _build_error_response(
-                401, "UNAUTHORIZED", "this registry is only for the node's own engine"
+                401, "UNAUTHORIZED", "only this node's Docker Engine may use this registry"
             ).copy_with_headers(*headers)
         path = request.target.partition("?")[0]
         if path in ("/v2/", "/v2"):

@@ -117,8 +117,11 @@ class VolumeMigration:
                 others := await self._engine.list_volume_consumers(name, move.services)
             ):
                 # Refusing now keeps the service running. The final pass would wait for that container with the service stopped.
-                text = f"volume {name} is used by {', '.join(others)}, which the move would not stop"
-                return HttpRejection(423, f"{text}; the move continues once that container has stopped")
+                return HttpRejection(
+                    423,
+                    f"volume {name} is in use by containers that the move would not stop: {', '.join(others)}; "
+                    "the move will continue once those containers have stopped",
+                )
         except VolumeInUse as error:
             return HttpRejection(409, str(error))
         except (TreeCopyError, EngineError, OSError) as error:
@@ -132,7 +135,7 @@ class VolumeMigration:
 
     async def _find_source_directory(self, name: str) -> Path:
         advice = (
-            f"run `swarm volume update {name} --home NODE` to end the move and name the node that has the data, "
+            f"to end the move, run `swarm volume update {name} --home NODE`, where NODE is the node that has the data "
             "or the node on which the service should start without the data"
         )
         return await passes.find_source_directory(self._engine, name, advice)
@@ -179,12 +182,12 @@ class VolumeMigration:
                 return await self._receive_pass(request, ReceiverSpace())
         receiver = self._find_receiver(request)
         if receiver is None:
-            raise TreeCopyError(f"volume {name} was deleted on the target during the move")
+            raise TreeCopyError(f"volume {name} was deleted on the target node during the move")
         space = await threads.run_sync(measure_receiver_space, receiver)
         try:
             return await self._receive_pass(request, space)
         except NotEnoughSpace as refusal:
-            advice = f"the move will continue, or choose another node with `swarm volume move {name} NODE`"
+            advice = f"to let the move continue, or choose another node with `swarm volume move {name} NODE`"
             raise passes.build_disk_full_error(name, receiver, space, refusal, advice) from None
 
     def _find_receiver(self, request: ReceiveVolume) -> TreeReceiver | None:

@@ -74,7 +74,9 @@ async def find_source_directory(engine: LocalEngine, name: str, advice: str) -> 
     """
     path = await engine.find_volume_path(name)
     if not path:
-        raise TreeCopyError(f"volume {name} is not on its node: it was deleted or never created; {advice}")
+        raise TreeCopyError(
+            f"volume {name} does not exist on the source node: it was deleted or never created; {advice}"
+        )
     return _require_accessible_directory(name, Path(path))
 
 
@@ -108,8 +110,8 @@ def build_disk_full_error(
     space = space or ReceiverSpace()
     needed, free = format_size(refusal.size_bytes - space.held_bytes), format_size(space.free_bytes)
     return TargetDiskFull(
-        f"not enough disk space in {receiver.root.parent}: volume {name} needs up to {needed}, and {free} are free; "
-        f"free up space on the target node and {advice}"
+        f"not enough disk space in {receiver.root.parent}: volume {name} needs up to {needed}, but only {free} is "
+        f"free; free up space on the target node {advice}"
     )
 
 

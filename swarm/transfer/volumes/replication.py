@@ -72,7 +72,9 @@ UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
 """The error message for an unknown transfer token. Target nodes of all releases match on this text, so it must not change."""
 COPY_PASSES_MAX = 4
 ORIGIN_ID_BYTES = 8
-FAILOVER_ADVICE = "to start from the last replica, power off the volume's node and run `swarm node fence` with its name"
+FAILOVER_ADVICE = (
+    "to fail over to the last replica, power off the volume's primary node and run `swarm node fence NODE`"
+)
 
 
 @frozen
@@ -216,8 +218,8 @@ class VolumeReplication:
 
     async def _find_source_directory(self, name: str) -> Path:
         advice = (
-            f"restore the volume there, or name the node that has the data with `swarm volume update {name} --home "
-            "NODE`"
+            "restore the volume on the source node, or specify the node that has the data with "
+            f"`swarm volume update {name} --home NODE`"
         )
         return await passes.find_source_directory(self._engine, name, f"{advice}; or, {FAILOVER_ADVICE}")
 
@@ -338,8 +340,9 @@ class VolumeReplication:
             replica_records.has_replica_of_other_origin, directory, host, origin
         ):
             raise TreeCopyError(
-                f"volume {name} was deleted and recreated on its node, so the last replica is kept; to replicate the new "
-                f"data, run `docker volume rm {name}` on the node with the replica; or, {FAILOVER_ADVICE}"
+                f"volume {name} was deleted and recreated on the source node, so the last replica is kept; "
+                f"to replicate the new data, run `docker volume rm {name}` on the node with the replica; or, "
+                f"{FAILOVER_ADVICE}"
             )
 
     async def _has_replicas(self, names: Sequence[str], snapshot: str) -> bool:
@@ -410,7 +413,7 @@ class VolumeReplication:
         try:
             await self._receive_pass(request, receiver, volume=name, have=receiver.number, **limit)
         except NotEnoughSpace as refusal:
-            raise passes.build_disk_full_error(name, receiver, space, refusal, "replication will continue") from None
+            raise passes.build_disk_full_error(name, receiver, space, refusal, "to let replication continue") from None
 
     async def _receive_pass(self, request: ReceiveSnapshot, receiver: TreeReceiver, **query: object) -> None:
         async with passes.open_peer_request(self._dial, request.source, _build_request_target(request, query)) as (

@@ -81,7 +81,7 @@ async def test_state_directory_is_traversable_by_the_socket_group(tmp_path: Path
         assert mode() == 0o700
     async with ports.open_docker_socket(path, str(os.getgid())):
         assert mode() == 0o710
-        with pytest.raises(SwarmError, match="already runs"):
+        with pytest.raises(SwarmError, match="is already running"):
             SystemPorts(env={}).open_state(root)
         assert mode() == 0o710
     state.close()

@@ -135,7 +135,7 @@ async def test_failed_promotion_is_retried_and_failed_deletion_is_not(node: Node
     assert list_roles((await node.listen(2))[-1]) == [DirectoryRole.PRIMARY]
     heard = await node.listen(100, evolve(IDLE, deletions=(api.DirectoryDeletionRequest("data", "", "one"),)))
     (failure,) = [one for one in heard if isinstance(one, api.ReportVolumeRequestFailed)]
-    assert "is a primary" in failure.error
+    assert "is marked as primary" in failure.error
 
 
 @pytest.mark.parametrize("kind", [FailureKind.VOLUME_IN_USE, FailureKind.UNKNOWN_TOKEN])

@@ -114,7 +114,7 @@ async def test_task_is_not_started_near_pid_limit(tmp_path: Path) -> None:
     room = PidCapacity((str(tmp_path),))
     executor = ProcessExecutor(str(tmp_path / "tasks"), env=os.environ, homes=(), room=room)
     controller = executor.controller(shell("echo started"))
-    with pytest.raises(TemporaryError, match="no room for more processes on this node: 470 of 500 are in use"):
+    with pytest.raises(TemporaryError, match="this node is too close to its process limit: 470 of 500 PIDs are in use"):
         await controller.prepare()
     (tmp_path / "pids.current").write_text("400\n")
     assert await output(executor, shell("echo started")) == ["started"]

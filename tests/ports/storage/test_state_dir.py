@@ -99,7 +99,7 @@ def test_locked_state_directory_error_names_running_process(tmp_path: Path) -> N
     ).stdout
     assert (
         out.startswith(f"{os.getpid()} ")
-        and "already runs" in out
+        and "is already running" in out
         and f"`swarm stop --state-dir {tmp_path / 's'}`" in out
     )
     state.close()
@@ -184,7 +184,7 @@ def test_unusable_directories_are_rejected(tmp_path: Path) -> None:
     home.mkdir()
     home.chmod(0o755)
     (home / "letter.txt").write_text("dear")
-    with pytest.raises(StateDirError, match="not empty and holds no node"):
+    with pytest.raises(StateDirError, match="not empty and is not a node's state directory"):
         open_state_dir(home)
     with pytest.raises(StateDirError, match="not a directory"):
         open_state_dir(home / "letter.txt")
@@ -192,7 +192,7 @@ def test_unusable_directories_are_rejected(tmp_path: Path) -> None:
         open_state_dir(tmp_path / ("x" * 120))
     for name in ("lost+found", "tasks"):  # As found in a root directory or in a home directory.
         (home / name).mkdir()
-        with pytest.raises(StateDirError, match=r"holds no node \(letter.txt\)"):
+        with pytest.raises(StateDirError, match=r"is not a node's state directory \(it contains letter.txt\)"):
             open_state_dir(home)
     assert home.stat().st_mode & 0o777 == 0o755, "a foreign directory's mode is left alone"
 
@@ -227,7 +227,7 @@ def test_node_starts_on_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(os, "pwrite", full)
     state = open_state_dir(tmp_path / "s")
-    with pytest.raises(StateDirError, match=r"already runs .*another process"):
+    with pytest.raises(StateDirError, match=r"is already running .*another process"):
         open_state_dir(tmp_path / "s")
     state.close()
 

@@ -315,7 +315,7 @@ def test_current_primary_is_never_displaced(tmp_path: Path) -> None:
     node = Node(tmp_path, S2, MOUNTED[-1], Content(INCOMING, "abc"))
     before = node.summarize()
     for order in (MOVE, FAILOVER):
-        with pytest.raises(VolumeError, match="not older than the new data"):
+        with pytest.raises(VolumeError, match="not older than the incoming data"):
             order.run(node.storage)
     assert SET_ASIDE.run(node.storage) == "" and procedures.quarantine_volume(node.storage, "db", LOST) == ""
     procedures.promote(node.storage, "db", ONE, VolumePromotion(PromotionSource.EMPTY), {}, DATE)
@@ -400,27 +400,27 @@ def test_supersede_refuses_writes_that_the_last_pass_may_have_missed(tmp_path: P
     node = Node(tmp_path, LIVE)
     procedures.start_final_pass(node.storage, "db")
     os.utime(tmp_path / "db/_last-pass", (1, 1))
-    with pytest.raises(VolumeError, match="written to after the last pass"):
+    with pytest.raises(VolumeError, match="written to after the final copy pass"):
         procedures.supersede(node.storage, "db", "one", "two")
     procedures.start_final_pass(node.storage, "db")
     node.engine.users = ("backup",)
     with pytest.raises(VolumeInUse):
         procedures.supersede(node.storage, "db", "one", "two")
     node.engine.users = ()
-    with pytest.raises(VolumeError, match="a different generation"):
+    with pytest.raises(VolumeError, match="not the generation that the managers expect"):
         procedures.supersede(node.storage, "db", "fork", "two")
     for _ in range(2):
         procedures.supersede(node.storage, "db", "one", "two")
     assert node.read()[0][0].marker == LEFT.marker
     procedures.check_send_source(node.storage, "db", ONE, "two")
-    with pytest.raises(VolumeError, match="not the primary"):
+    with pytest.raises(VolumeError, match="not as primary"):
         procedures.check_send_source(node.storage, "db", ONE, "another move")
 
 
 @pytest.mark.parametrize("mounted", [MOUNTED[1], LIVE, MOUNTED[4]])
 def test_deleting_unique_data_needs_force(mounted: Content, tmp_path: Path) -> None:
     node, token = Node(tmp_path, S1, mounted), "one" if mounted.marker else ""
-    with pytest.raises(VolumeError, match="must be forced"):
+    with pytest.raises(VolumeError, match="can be deleted only by force"):
         procedures.delete(node.storage, "db", "", token)
     with pytest.raises(VolumeError, match="different data"):
         procedures.delete(node.storage, "db", "", "fork", is_forced=True)

@@ -169,8 +169,8 @@ async def _disk_is_full(them: Nodes) -> None:
 @pytest.mark.parametrize(
     ("fault", "kind", "text"),
     [
-        (_source_is_gone, HoldersUnreachable, "no node that has it accepts connections"),
-        (_disk_is_full, BlobDiskFull, "a layer needs 2.1 MB, and 0.0 MB are free"),
+        (_source_is_gone, HoldersUnreachable, "no node that has the image accepts connections"),
+        (_disk_is_full, BlobDiskFull, "an image layer needs 2.1 MB of disk space, but only 0.0 MB is free"),
     ],
 )
 async def test_download_error_describes_cause(

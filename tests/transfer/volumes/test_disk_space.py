@@ -58,7 +58,7 @@ async def test_move_is_rejected_before_writing_and_succeeds_once_it_fits(tmp_pat
         for _ in range(2):
             error = expect_failure(await them.take()).text
             assert (
-                f"not enough disk space in {tmp_path}/there/data: volume data needs up to 3 MiB, and 2 MiB are free"
+                f"not enough disk space in {tmp_path}/there/data: volume data needs up to 3 MiB, but only 2 MiB is free"
                 in error
             )
             assert "`swarm volume move data NODE`" in error and used_bytes(disk.folder) == 0
@@ -96,7 +96,7 @@ async def test_already_received_data_needs_no_additional_space(is_forgotten: boo
             await them.give()
         assert await them.take() == Done()
         write_table(tmp_path, MIB, "data/_data/more")
-        assert "needs up to 1 MiB, and 0 B are free" in expect_failure(await them.take()).text
+        assert "needs up to 1 MiB, but only 0 B is free" in expect_failure(await them.take()).text
 
 
 @pytest.mark.parametrize("kind", ["btrfs", "zfs", "unknown"])
@@ -126,7 +126,7 @@ async def test_replication_is_rejected_before_writing_or_pausing(tmp_path: Path,
         write_table(tmp_path, MIB)
         write_table(tmp_path, 2 * MIB, "log/_data/wal")
         error = expect_failure(await them.copy("m1")).text
-        assert "volume log needs up to 2 MiB, and 1 MiB are free" in error, "each would fit by itself"
+        assert "volume log needs up to 2 MiB, but only 1 MiB is free" in error, "each would fit by itself"
         assert used_bytes(disk.folder / "log") == 0 and them.here.pauses == 0
         disk.size_bytes = 4 * MIB
         assert not is_failure(await them.copy("m1"))

@@ -87,7 +87,7 @@ async def test_activation_fails_if_replica_is_missing_or_volume_is_in_use(node: 
     node.write("data/_data/table", "of an earlier time")
     before = node.files()
     found = await node.use("data", "log")
-    assert found.kind is FailureKind.REPLICA_GONE and "the copy of volume log no longer exists" in found.text
+    assert found.kind is FailureKind.REPLICA_GONE and "the replica of volume log no longer exists" in found.text
     assert node.files() == before and not (node.folder / "log").exists(), "all of them are put in place, or none"
     node.engine.users = ["dump"]
     assert await node.use("data") == Failure(FailureKind.VOLUME_IN_USE, "volume data is still used by dump")

@@ -221,7 +221,10 @@ async def test_deleted_source_volume_is_not_moved_as_empty(when: str, tmp_path: 
         ticket = "next" if when == "before the move" else "t"
         await catch_volume_errors(them.giver.send, transfer.SendVolume("data", ticket))
         error = expect_failure(await them.take("last", ticket)).text
-        assert "volume data is not on its node" in error and "`swarm volume update data --home NODE`" in error
+        assert (
+            "volume data does not exist on the source node" in error
+            and "`swarm volume update data --home NODE`" in error
+        )
         assert not (tmp_path / "here/data").exists()
         assert (tmp_path / "there/data").exists() == (when == "before the last pass")
 
@@ -375,7 +378,10 @@ async def test_foreign_container_blocks_the_move_before_the_service_stops(tmp_pa
         await them.giver.send(transfer.SendVolume("data", "t", services=("db",)))
         them.here.users = ["db.1.x", "backup"]
         found = await them.take()
-        assert found.kind is FailureKind.TEMPORARY and "volume data is used by backup, which" in found.text
+        assert (
+            found.kind is FailureKind.TEMPORARY
+            and "volume data is in use by containers that the move would not stop: backup;" in found.text
+        )
         them.here.users = ["db.1.x"]
         assert await them.take() == Done()
 
@@ -387,7 +393,7 @@ async def test_move_marks_its_data_with_the_verified_generation(is_one_engine: b
         first = start_generation("one")
         marked = transfer.ReceiveVolume("data", "t", "w1:1", True, first, "two")
         await them.giver.send(transfer.SendVolume("data", "t", first, "two"))
-        assert "has no marker" in expect_failure(await catch_volume_errors(them.taker.receive, marked)).text
+        assert "marker is missing" in expect_failure(await catch_volume_errors(them.taker.receive, marked)).text
         procedures.promote(source, "data", first, VolumePromotion(PromotionSource.UNMARKED), {}, "")
         assert await catch_volume_errors(them.taker.receive, marked) == Done()
         expected = (

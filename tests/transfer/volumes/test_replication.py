@@ -272,7 +272,7 @@ async def test_deleted_source_volume_does_not_replace_replica(
         else:
             monkeypatch.setattr(module.replica_records, "capture_snapshots", hold)
         error = expect_failure(await them.copy("m2", "m1")).text
-        assert "volume data is not on its node" in error and "swarm node fence" in error
+        assert "volume data does not exist on the source node" in error and "swarm node fence" in error
         assert not (tmp_path / "here/data").exists() and not them.here.paused
         assert them.kept()["_copy-m1"] == {"table": b"one"} and "_copy-m2" not in them.kept()
 
@@ -289,7 +289,9 @@ async def test_recreated_source_volume_does_not_replace_replica_until_it_is_remo
         them.write("data/_data/table", b"new")
         them.taker = VolumeReplication(cast("LocalEngine", them.there), them.dial, tmp_path / "take")
         error = expect_failure(await them.copy("m2", base, "w1:2")).text
-        assert "volume data was deleted and recreated on its node" in error and "`docker volume rm data`" in error
+        assert (
+            "volume data was deleted and recreated on the source node" in error and "`docker volume rm data`" in error
+        )
         assert them.kept() == {"_copy-m1": {"table": b"one"}, "_data": {}}
         shutil.rmtree(tmp_path / "there/data")
         assert not is_failure(await them.copy("m2", "m1")) and them.kept()["_copy-m2"] == {"table": b"new"}
@@ -382,7 +384,7 @@ async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
         generation = start_generation("one")
         await them.giver.send(transfer.SendSnapshot(("data",), "m2", "w2", {"data": generation}))
         order = transfer.ReceiveSnapshot(("data",), "m2", "w1:1", "m1", {"data": generation})
-        assert "has no marker" in expect_failure(await catch_volume_errors(them.taker.receive, order)).text
+        assert "marker is missing" in expect_failure(await catch_volume_errors(them.taker.receive, order)).text
         source, holder = (open_folder_storage(tmp_path / side / "data/_data")[0] for side in ("here", "there"))
         procedures.promote(source, "data", generation, VolumePromotion(PromotionSource.UNMARKED), {}, "")
         assert not is_failure(await catch_volume_errors(them.taker.receive, order))

@@ -101,7 +101,8 @@ class LogDatabase:
         before, marker = marker, migrate_tail(db, self._directory, self._end_file, marker, format)
         if marker != before:
             repair_note = (
-                repair_note or f"the log's newest writes were in {TAIL_NAME}, which does not show whether any were lost"
+                repair_note
+                or f"the newest log writes were stored in {TAIL_NAME}, whose format cannot detect lost writes"
             )
         self._hard_state, entries, self._rows = read_rows(db, self._path, self._sealer, self._snapshots.meta.index)
         found = LogEnd(

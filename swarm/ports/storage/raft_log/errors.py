@@ -40,7 +40,7 @@ def translate_os_error(path: Path, error: OSError) -> LogWriteFailed:
 
 def _make_disk_full_error(path: Path) -> DiskFull:
     return DiskFull(
-        f"the disk of {path} is full: this manager cannot commit anything until space is freed "
+        f"the disk that holds {path} is full: this manager cannot commit anything until space is freed "
         f"(check with `df {path.parent}`, or with `quota` if quotas are enabled)"
     )
 

@@ -41,9 +41,9 @@ def open_database(path: Path) -> sqlite3.Connection:
         db.executescript(SCHEMA)
         problems = [line for (text,) in db.execute("PRAGMA quick_check(3)") for line in text.splitlines()]
         if problems != ["ok"]:
-            found = ", ".join(line for line in problems if not line.startswith("***"))
+            details = ", ".join(line for line in problems if not line.startswith("***"))
             raise make_corruption_error(
-                path, f"SQLite's integrity check failed ({found})", "its contents cannot be trusted"
+                path, f"SQLite's integrity check failed ({details})", "the log's contents cannot be trusted"
             )
     except BaseException:
         db.close()
@@ -67,7 +67,8 @@ def check_log_format(db: sqlite3.Connection, path: Path, sealer: Sealer) -> int:
     if format > FORMAT_WITH_TAIL:
         raise LogDamaged(
             f"{path} has format {format}; this version of swarm reads formats {FORMAT_WITH_CHUNKS} to "
-            f"{FORMAT_WITH_TAIL}. If a newer version wrote the file, run that version. Otherwise, it is damaged. {RECOVERY_HINT}"
+            f"{FORMAT_WITH_TAIL}. If a newer version wrote the file, run that version. Otherwise, the file is "
+            f"damaged. {RECOVERY_HINT}"
         )
     try:
         sealer.open(meta.get("key"), b"key")

@@ -105,5 +105,7 @@ def read_rows(
         rows.add(seq, first, last)
     if entries and entries[0].index > snapshot_index + 1:
         missing = f"entries {snapshot_index + 1} to {entries[0].index - 1}"
-        raise make_corruption_error(path, f"{missing} are missing", "neither the snapshot nor the log has them")
+        raise make_corruption_error(
+            path, f"{missing} are missing", "neither the snapshot nor the log contains these entries"
+        )
     return hard_state, entries if entries and entries[-1].index >= snapshot_index else [], rows

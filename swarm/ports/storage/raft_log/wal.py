@@ -74,10 +74,11 @@ def check_wal(log_path: Path, marker: LogEnd | None, boot_id: str) -> str:
     if wal.is_damaged and not (
         marker is not None and marker.boot == boot_id and _find_last_row(log_path) >= marker.row
     ):
-        what = (
-            f"frame {wal.valid + 1} of {path.name} or a later frame has a bad checksum, and complete writes follow it"
+        problem = (
+            f"{path.name} has a bad checksum at or after frame {wal.valid + 1}, with complete writes after the "
+            "damaged frame"
         )
-        raise make_corruption_error(log_path, what, "the later writes may have been acknowledged and would be lost")
+        raise make_corruption_error(log_path, problem, "the later writes may have been acknowledged and would be lost")
     return f"dropped an incomplete write from {path} ({wal.last - wal.valid} of {wal.last} pages)"
 
 

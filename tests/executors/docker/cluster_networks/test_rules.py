@@ -218,7 +218,7 @@ async def test_networks_are_unsupported_with_remote_engine_or_without_iproute2(
     if not PrivilegedDevices().describe_unavailability("ip", "bridge"):
         assert await there.find_unsupported_reason() == "the Docker Engine may run on another machine"
     monkeypatch.setattr("shutil.which", lambda name, path: None)
-    assert await there.find_unsupported_reason() == "ip, bridge is not installed (Debian: apt-get install iproute2)"
+    assert await there.find_unsupported_reason() == "ip, bridge are not installed (Debian: apt-get install iproute2)"
     with pytest.raises(LinkError, match="ip is not installed"):
         await NetworkDevices().list_routes()
 
