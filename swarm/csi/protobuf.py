@@ -62,33 +62,33 @@ def decode(schema: MessageSchema, data: bytes) -> dict[str, Any]:
     return found
 
 
-def _is_message_type(kind: Any) -> bool:
-    return isinstance(kind, Mapping) and kind is not STRING_MAP_SCHEMA
+def _is_message_type(field_type: Any) -> bool:
+    return isinstance(field_type, Mapping) and field_type is not STRING_MAP_SCHEMA
 
 
-def _make_zero_value(kind: Any) -> Any:
-    if kind is STRING_MAP_SCHEMA:
+def _make_zero_value(field_type: Any) -> Any:
+    if field_type is STRING_MAP_SCHEMA:
         return {}
-    return [] if isinstance(kind, list) else kind()
+    return [] if isinstance(field_type, list) else field_type()
 
 
-def _encode_field(field_number: int, kind: Any, value: Any) -> bytes:
-    if kind in (int, bool):
+def _encode_field(field_number: int, field_type: Any, value: Any) -> bytes:
+    if field_type in (int, bool):
         return _encode_varint(field_number << 3 | VARINT) + _encode_varint(int(value) % (1 << 64))
-    data = value.encode() if kind is str else encode(kind, value)
+    data = value.encode() if field_type is str else encode(field_type, value)
     return _encode_varint(field_number << 3 | BYTES) + _encode_varint(len(data)) + data
 
 
-def _decode_field(name: str, kind: Any, value: int | bytes | None) -> Any:
-    if isinstance(value, int) and kind is int:
+def _decode_field(name: str, field_type: Any, value: int | bytes | None) -> Any:
+    if isinstance(value, int) and field_type is int:
         # Negative integers are encoded as 64-bit two's complement.
         return value - 2 * _SIGN_BIT if value >= _SIGN_BIT else value
-    if isinstance(value, int) and kind is bool:
+    if isinstance(value, int) and field_type is bool:
         return bool(value)
-    if isinstance(value, bytes) and kind is str:
+    if isinstance(value, bytes) and field_type is str:
         return value.decode()
-    if isinstance(value, bytes) and isinstance(kind, Mapping):
-        return decode(kind, value)
+    if isinstance(value, bytes) and isinstance(field_type, Mapping):
+        return decode(field_type, value)
     raise ValueError(f"the field {name} has an unexpected type")
 
 

@@ -138,14 +138,14 @@ class WireGuard:
     prefix `inside`, if given, enters a different namespace.
     """
 
-    def __init__(self, inside: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
-        """Select a network namespace. `inside` is the command prefix that enters the namespace, and `open_socket` must
-        create datagram sockets in that same namespace.
+    def __init__(self, netns_prefix: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
+        """Select a network namespace. `netns_prefix` is the command prefix that enters the namespace, and `open_socket`
+        must create datagram sockets in that same namespace.
         """
-        self._inside = tuple(inside)
+        self._netns_prefix = tuple(netns_prefix)
         self._open_socket = open_socket
-        self._links = NetworkDevices(inside, open_socket)
-        self._firewalls = OtherFirewalls(inside)
+        self._links = NetworkDevices(netns_prefix, open_socket)
+        self._firewalls = OtherFirewalls(netns_prefix)
         self._claim_socket: socket.socket | None = None
         self._kernel_support: bool | None = None
 
@@ -155,7 +155,7 @@ class WireGuard:
         """
         if why := self._links.describe_unavailability("ip", "wg", "nft"):
             return why
-        if not self._inside and host_uses_subnet(MESH_SUBNET, "swarm-"):
+        if not self._netns_prefix and host_uses_subnet(MESH_SUBNET, "swarm-"):
             return f"this host already uses addresses in {MESH_SUBNET}, the WireGuard tunnels' subnet"
         if not self._try_claim_tunnels():
             return "another node on this host already manages the WireGuard tunnels"
@@ -175,7 +175,7 @@ class WireGuard:
         if self._claim_socket is None:
             claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             try:
-                claim.bind("\0" + " ".join([TUNNEL_NFT_TABLE, *self._inside]))
+                claim.bind("\0" + " ".join([TUNNEL_NFT_TABLE, *self._netns_prefix]))
             except OSError:
                 claim.close()
                 return False
@@ -244,7 +244,7 @@ class WireGuard:
             raise LinkError(
                 f"the command `{USERSPACE_PROGRAM}` is not installed (Debian: apt-get install {USERSPACE_PROGRAM})"
             )
-        command = [*self._inside, path, device]
+        command = [*self._netns_prefix, path, device]
         nothing = subprocess.DEVNULL
         with trio.move_on_after(USERSPACE_START_TIMEOUT_S):
             done = await start_tool(command, stdin=nothing, stdout=nothing, stderr=nothing)
@@ -360,7 +360,7 @@ class WireGuard:
             await self._run_tool("ip", family, "route", "flush", "proto", str(_ROUTE_PROTOCOL), may_fail=True)
 
     async def _run_tool(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
-        return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, inside=self._inside)
+        return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, netns_prefix=self._netns_prefix)
 
 
 def _build_address_command(address: str, device: str) -> str:

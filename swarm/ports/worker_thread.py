@@ -44,32 +44,34 @@ class WorkerThread:
         """Whether no work is queued or running."""
         return not self._pending_count
 
-    async def run(self, work: Callable[[], T], *, then: Callable[[], None] = lambda: None) -> T:
-        """Run `work` in the thread and return its result or raise its exception. The call cannot be canceled once the
-        work is queued.
+    async def run(self, function: Callable[[], T], *, follow_up: Callable[[], None] = lambda: None) -> T:
+        """Run `function` in the thread and return its result or raise its exception. The call cannot be canceled once
+        the work is queued.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        self.submit(work, partial(trio.lowlevel.reschedule, trio.lowlevel.current_task()), then=then)
+        self.submit(function, partial(trio.lowlevel.reschedule, trio.lowlevel.current_task()), follow_up=follow_up)
         result: T = await trio.lowlevel.wait_task_rescheduled(_refuse_abort)
         return result
 
-    def submit(self, work: Callable[[], Any], done: DoneCallback, *, then: Callable[[], None] = lambda: None) -> None:
-        """Queue `work` and return immediately.
+    def submit(
+        self, function: Callable[[], Any], on_done: DoneCallback, *, follow_up: Callable[[], None] = lambda: None
+    ) -> None:
+        """Queue `function` and return immediately.
 
-        The event loop calls `done` with the outcome, outside any task, unless the loop has already finished. `then`
-        runs in the thread after the loop has been notified and before the next item; it is for work that no caller
-        waits for. Neither callback may raise.
+        The event loop calls `on_done` with the outcome, outside any task, unless the loop has already finished.
+        `follow_up` runs in the thread after the loop has been notified and before the next item; it is for work that no
+        caller waits for. Neither callback may raise.
         """
         if not self._started:
             self._started = True
             threads.start(threading.Thread(target=_run_worker_loop, args=(self._queue,), name=self._name, daemon=True))
         self._pending_count += 1
-        self._queue.put((work, partial(self._on_item_done, done), trio.lowlevel.current_trio_token(), then))
+        self._queue.put((function, partial(self._on_item_done, on_done), trio.lowlevel.current_trio_token(), follow_up))
 
-    def _on_item_done(self, done: DoneCallback, result: outcome.Outcome[Any]) -> None:
+    def _on_item_done(self, on_done: DoneCallback, result: outcome.Outcome[Any]) -> None:
         self._pending_count -= 1
         with step():
-            done(result)
+            on_done(result)
         if not self._pending_count:
             parked, self._parked = self._parked, []
             for task in parked:

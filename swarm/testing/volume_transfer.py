@@ -251,7 +251,7 @@ class SimTransfer:
                 snapshot=request.token,
                 generation=ordered.get(name) if ordered.get(name) == verified.get(name) else None,
                 base=request.base,
-                date=format_day(now),
+                quarantine_date=format_day(now),
                 snapshot_at=now,
                 keeps_generations=bool(ordered),
             )

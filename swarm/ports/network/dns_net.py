@@ -175,7 +175,7 @@ async def _serve_datagram(
 
 
 async def _serve_client(
-    client_subnet: IPv4Network, handler: DnsHandler, clients: trio.CapacityLimiter, stream: trio.SocketStream
+    client_subnet: IPv4Network, handler: DnsHandler, client_limiter: trio.CapacityLimiter, stream: trio.SocketStream
 ) -> None:
     """Serve one TCP client. Anyone can connect to the host's addresses, so clients outside `client_subnet` are dropped
     before they count toward the connection limit.
@@ -185,7 +185,7 @@ async def _serve_client(
             asker = stream.socket.getpeername()[0]
             if IPv4Address(asker) not in client_subnet:
                 return
-            clients.acquire_nowait()
+            client_limiter.acquire_nowait()
             try:
                 while query := await _receive_message(stream):
                     reply = await handler(DnsRequest(query, asker, by_tcp=True))
@@ -193,7 +193,7 @@ async def _serve_client(
                         return
                     await _send_message(stream, reply)
             finally:
-                clients.release()
+                client_limiter.release()
 
 
 async def _send_message(stream: trio.SocketStream, message: bytes) -> None:

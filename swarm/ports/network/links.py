@@ -83,22 +83,22 @@ class NetworkDevices:
     prefix `inside`, if given, enters a different namespace.
     """
 
-    def __init__(self, inside: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
-        """Select a network namespace. `inside` is the command prefix that enters the namespace, and `open_socket` must
-        create datagram sockets in that same namespace.
+    def __init__(self, netns_prefix: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
+        """Select a network namespace. `netns_prefix` is the command prefix that enters the namespace, and `open_socket`
+        must create datagram sockets in that same namespace.
         """
-        self._inside = tuple(inside)
+        self._netns_prefix = tuple(netns_prefix)
         self._open_socket = open_socket
 
     @property
-    def inside(self) -> tuple[str, ...]:
+    def netns_prefix(self) -> tuple[str, ...]:
         """The command prefix that enters the devices' network namespace. Empty for this process's own namespace."""
-        return self._inside
+        return self._netns_prefix
 
     @property
     def is_own_namespace(self) -> bool:
         """True if the devices are in this process's own network namespace."""
-        return not self._inside
+        return not self._netns_prefix
 
     def has_capabilities(self) -> bool:
         """Return True if this process has the capabilities to change devices and to listen on any port."""
@@ -367,10 +367,10 @@ class NetworkDevices:
         await self._run_network_tool("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
 
     async def _query_tool(self, parse: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str) -> T:
-        return await query_tool(parse, tool, *arguments, inside=self._inside)
+        return await query_tool(parse, tool, *arguments, netns_prefix=self._netns_prefix)
 
     async def _run_network_tool(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
-        return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, inside=self._inside)
+        return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, netns_prefix=self._netns_prefix)
 
 
 def _build_filter_options(value: str, *, has_ipv6: bool) -> tuple[str, ...]:

@@ -50,25 +50,25 @@ class NetlinkMessage:
     """The encoded attributes."""
 
 
-def pack_attribute(kind: int, *parts: bytes) -> bytes:
+def pack_attribute(attribute_type: int, *parts: bytes) -> bytes:
     """Encode an attribute, padded to a multiple of four bytes."""
     data = b"".join(parts)
-    return _ATTRIBUTE_HEADER.pack(_ATTRIBUTE_HEADER.size + len(data), kind) + data + bytes(-len(data) % 4)
+    return _ATTRIBUTE_HEADER.pack(_ATTRIBUTE_HEADER.size + len(data), attribute_type) + data + bytes(-len(data) % 4)
 
 
-def pack_nested(kind: int, *parts: bytes) -> bytes:
+def pack_nested(attribute_type: int, *parts: bytes) -> bytes:
     """Encode an attribute that contains other attributes."""
-    return pack_attribute(kind | _NESTED, *parts)
+    return pack_attribute(attribute_type | _NESTED, *parts)
 
 
-def pack_string(kind: int, value: str) -> bytes:
+def pack_string(attribute_type: int, value: str) -> bytes:
     """Encode an attribute that holds a NUL-terminated string."""
-    return pack_attribute(kind, value.encode() + b"\0")
+    return pack_attribute(attribute_type, value.encode() + b"\0")
 
 
-def pack_u32(kind: int, value: int) -> bytes:
+def pack_u32(attribute_type: int, value: int) -> bytes:
     """Encode an attribute that holds a signed or unsigned 32-bit integer."""
-    return pack_attribute(kind, struct.pack("!I", value & 0xFFFFFFFF))
+    return pack_attribute(attribute_type, struct.pack("!I", value & 0xFFFFFFFF))
 
 
 def parse_attributes(data: bytes) -> dict[int, bytes]:

@@ -46,13 +46,15 @@ def describe_missing_tools(tools: Iterable[str]) -> str:
 
 
 async def run_tool(
-    tool: str, *arguments: str, stdin: str = "", may_fail: bool = False, inside: Sequence[str] = ()
+    tool: str, *arguments: str, stdin: str = "", may_fail: bool = False, netns_prefix: Sequence[str] = ()
 ) -> bytes:
-    """Run a tool and return its standard output. `inside` is a command prefix that enters another network namespace."""
+    """Run a tool and return its standard output. `netns_prefix` is a command prefix that enters another network
+    namespace.
+    """
     path = find_tool(tool)
     if path is None:
         raise LinkError(describe_missing_tools([tool]))
-    command = [*inside, path, *arguments]
+    command = [*netns_prefix, path, *arguments]
     done = await start_tool(command, stdin=stdin.encode(), capture_stdout=True, capture_stderr=True)
     if done.returncode and not may_fail:
         said = (done.stderr or b"").decode("utf-8", "replace").strip()
@@ -61,10 +63,10 @@ async def run_tool(
 
 
 async def query_tool(
-    parse: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str, inside: Sequence[str] = ()
+    parse: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str, netns_prefix: Sequence[str] = ()
 ) -> T:
     """Run a tool with `-json`, and return the result of applying `parse` to the list that it prints."""
-    printed = await run_tool(tool, "-json", *arguments, inside=inside)
+    printed = await run_tool(tool, "-json", *arguments, netns_prefix=netns_prefix)
     with translate_parse_errors(f"the output of `{' '.join([tool, *arguments])}`"):
         return parse(
             [each for each in json.loads(printed or b"[]") if each]

@@ -35,8 +35,8 @@ class OtherFirewalls:
     namespace, unless the command prefix `inside` enters a different namespace.
     """
 
-    def __init__(self, inside: Sequence[str] = ()) -> None:
-        self._inside = tuple(inside)
+    def __init__(self, netns_prefix: Sequence[str] = ()) -> None:
+        self._netns_prefix = tuple(netns_prefix)
         self._last_state: object = None
         """The arguments of the last successful `admit` call, and the nftables generation ID from just before that call."""
         self._calls = 0
@@ -48,8 +48,8 @@ class OtherFirewalls:
         This also removes the rules of earlier calls, processes and versions. Return True if the rules had to be read; a
         call is nearly free if no firewall has changed. May raise `LinkError`.
         """
-        legacy = {family for family in NftFamily if self._inside or _has_legacy_rules(family)}
-        seen = (openings, own_rule_pattern, legacy, b"" if self._inside else netlink.get_ruleset_generation())
+        legacy = {family for family in NftFamily if self._netns_prefix or _has_legacy_rules(family)}
+        seen = (openings, own_rule_pattern, legacy, b"" if self._netns_prefix else netlink.get_ruleset_generation())
         self._calls += 1
         if seen == self._last_state and seen[-1] and not (legacy and self._calls % CALLS_PER_LEGACY_REREAD == 0):
             return False
@@ -65,12 +65,12 @@ class OtherFirewalls:
         self, tool: str, openings: Collection[FirewallOpening], own_rule_pattern: re.Pattern[str]
     ) -> None:
         only = () if tool.endswith("legacy") else ("-t", "filter")  # with -t, the legacy variant would create the table
-        saved = (await run_tool(f"{tool}-save", *only, inside=self._inside)).decode("utf-8", "replace")
+        saved = (await run_tool(f"{tool}-save", *only, netns_prefix=self._netns_prefix)).decode("utf-8", "replace")
         if lines := await threads.run_sync(
             plan_iptables_changes, saved, openings, own_rule_pattern
         ):  # in a thread: there may be 50,000 ban rules
             text = "\n".join(["*filter", *lines, "COMMIT", ""])
-            await run_tool(f"{tool}-restore", "--noflush", "--wait", stdin=text, inside=self._inside)
+            await run_tool(f"{tool}-restore", "--noflush", "--wait", stdin=text, netns_prefix=self._netns_prefix)
 
 
 def _list_iptables_variants(tool: str, *, has_legacy_rules: bool) -> list[str]:

@@ -48,8 +48,8 @@ class PortRelay:
     after the relay stops serving their port.
     """
 
-    def __init__(self, clients: trio.Nursery, *, is_ipv6_only: bool = False) -> None:
-        self._clients = clients
+    def __init__(self, client_nursery: trio.Nursery, *, is_ipv6_only: bool = False) -> None:
+        self._clients = client_nursery
         self._is_ipv6_only = is_ipv6_only
         self._has_ipv6 = is_ipv6_only or socket.has_dualstack_ipv6()
         self._targets: dict[str, list[Address]] = {}
@@ -165,7 +165,7 @@ class UdpSession:
         with suppress(OSError):
             self._socket.send(data)
 
-    async def forward_replies(self, udp_socket: trio.socket.SocketType, senders: dict[Address, UdpSession]) -> None:
+    async def forward_replies(self, udp_socket: trio.socket.SocketType, sessions: dict[Address, UdpSession]) -> None:
         """Forward the task's replies until neither side has sent anything for `UDP_IDLE_TIMEOUT_S`."""
         with self.scope, self._socket:
             while True:
@@ -173,8 +173,8 @@ class UdpSession:
                 with suppress(OSError):  # the task is not listening, or the client is gone
                     await udp_socket.sendto(self._socket.recv(DATAGRAM_BYTES_MAX), self.client)
                 self.scope.deadline = trio.current_time() + UDP_IDLE_TIMEOUT_S
-        if senders.get(self.client) is self:
-            del senders[self.client]
+        if sessions.get(self.client) is self:
+            del sessions[self.client]
 
 
 async def _splice(client: trio.SocketStream, server: trio.SocketStream) -> None:
@@ -199,14 +199,14 @@ def _parse_address(address: str) -> Address:
     return host, int(port)
 
 
-async def _serve_commands(daemon: trio.SocketStream, relay: PortRelay) -> None:
+async def _serve_commands(control_stream: trio.SocketStream, relay: PortRelay) -> None:
     """Execute the daemon's commands until it disconnects."""
     rest = b""
     try:
-        async for data in daemon:
+        async for data in control_stream:
             *lines, rest = (rest + data).split(b"\n")
             for line in lines:
-                await daemon.send_all(json.dumps(relay.update_ports(json.loads(line))).encode() + b"\n")
+                await control_stream.send_all(json.dumps(relay.update_ports(json.loads(line))).encode() + b"\n")
     except trio.BrokenResourceError:
         pass
     relay.close()

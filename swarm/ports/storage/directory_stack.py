@@ -126,11 +126,11 @@ def remove_entry(path: str | os.PathLike[str]) -> None:
         stack.close()
 
 
-def _unlink_or_enter(stack: DirectoryStack, name: str, pending: list[list[str]]) -> None:
+def _unlink_or_enter(stack: DirectoryStack, name: str, pending_names: list[list[str]]) -> None:
     try:
         stack.enter(name)
     except NotADirectoryError:
         os.unlink(name, dir_fd=stack.descriptor)
     else:
-        pending.append([])  # append first, so that the levels still match if the directory disappears now
-        pending[-1] += os.listdir(stack.path)
+        pending_names.append([])  # append first, so that the levels still match if the directory disappears now
+        pending_names[-1] += os.listdir(stack.path)

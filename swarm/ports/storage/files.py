@@ -69,9 +69,9 @@ class Files(Protocol):
 class DiskFiles:
     """Files in a directory of mode 0700, which is locked while this object is open."""
 
-    def __init__(self, root: Path, lock: int) -> None:
+    def __init__(self, root: Path, lock_descriptor: int) -> None:
         self._root = root
-        self._lock = lock
+        self._lock = lock_descriptor
 
     @property
     def root(self) -> Path:

@@ -201,15 +201,15 @@ class _ArchiveExtraction:
                     f"cannot create {link!r}: the file system does not store timestamps of symbolic links"
                 )
 
-    def add_hard_link(self, parts: _PathComponents, original: _PathComponents) -> None:
-        if "/".join(original) not in self._created:
-            link, missing = (shorten_path("/".join(each)) for each in (parts, original))
+    def add_hard_link(self, parts: _PathComponents, target_parts: _PathComponents) -> None:
+        if "/".join(target_parts) not in self._created:
+            link, missing = (shorten_path("/".join(each)) for each in (parts, target_parts))
             raise tarfile.TarError(f"{link!r} is a hard link to {missing!r}, which is not a file in the archive")
-        self._enter_directory(original[:-1])
+        self._enter_directory(target_parts[:-1])
         source = os.dup(self._stack.descriptor)
         try:
             with self._replace_atomically(parts) as (temporary, parent):
-                os.link(original[-1], temporary, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
+                os.link(target_parts[-1], temporary, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
         finally:
             os.close(source)
 

@@ -211,10 +211,10 @@ class Vault:
         self._keys = keys
         self._sealer = Sealer(keys[0], salt, keys[1:])
 
-    def _save_lock(self, lock: AutolockState, keys: tuple[bytes, ...], wrapper: Sealer | None) -> None:
+    def _save_lock(self, lock: AutolockState, keys: tuple[bytes, ...], key_sealer: Sealer | None) -> None:
         """Persist a lock state with these file keys, and only then make it the current state."""
         plain = b"".join(keys)
-        lock = evolve(lock, keys=wrapper.seal(plain, _FILE_KEYS_LOCATION) if wrapper is not None else plain)
+        lock = evolve(lock, keys=key_sealer.seal(plain, _FILE_KEYS_LOCATION) if key_sealer is not None else plain)
         content = {
             "generation": lock.generation,
             "locked": lock.is_locked,
@@ -224,7 +224,7 @@ class Vault:
             "certificate_generation": lock.certificate_generation,
         }
         self._files.write(LOCK_FILE, json.dumps(content).encode() + b"\n")
-        self.lock, self._wrapper = lock, wrapper
+        self.lock, self._wrapper = lock, key_sealer
 
     def _decode_lock(self, data: bytes) -> AutolockState:
         try:

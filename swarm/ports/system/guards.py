@@ -112,9 +112,9 @@ class DeadlineGuard:
         found = processes.stat(self.pid)
         return found is not None and found.is_alive and found.group == self.pid
 
-    def set(self, until: float) -> None:
+    def set(self, deadline: float) -> None:
         """Set the time, in seconds since boot, at which the task is killed."""
-        setting = _Itimerspec(_Timespec(0, 0), _Timespec(int(until), int(until % 1 * 1e9)))
+        setting = _Itimerspec(_Timespec(0, 0), _Timespec(int(deadline), int(deadline % 1 * 1e9)))
         check_libc_result(load_libc().timerfd_settime(self.timer, TFD_TIMER_ABSTIME, ctypes.byref(setting), None))
 
     def stop(self) -> None:

@@ -21,15 +21,15 @@ from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.ports.volumes.tree_files import find_unused_path, resolve_root
 
 
-def create_staging_directory(data: Path) -> Path:
+def create_staging_directory(data_dir: Path) -> Path:
     """Create an empty staging directory for the incoming data. Raise `TreeCopyError` if the staging directory could not
-    later replace the directory `data`.
+    later replace the directory `data_dir`.
     """
-    procedures.clean_up_move(*open_folder_storage(data))
-    real = resolve_root(data)
+    procedures.clean_up_move(*open_folder_storage(data_dir))
+    real = resolve_root(data_dir)
     if _is_mount_point(real):
         raise TreeCopyError(
-            f"{real} is a mount point, which a volume move cannot replace; make {data} a symbolic link to a "
+            f"{real} is a mount point, which a volume move cannot replace; make {data_dir} a symbolic link to a "
             "directory inside the mount point"
         )
     incoming = real.with_name(real.name + INCOMING.removeprefix(DATA))

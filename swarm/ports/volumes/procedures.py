@@ -212,7 +212,12 @@ def check_move_target(
 
 
 def install_moved_data(
-    storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, transfer_token: str, date: str
+    storage: VolumeStorage,
+    volume: str,
+    generation: Generation | None,
+    successor: str,
+    transfer_token: str,
+    quarantine_date: str,
 ) -> None:
     """Replace the volume's data directory with the `INCOMING` directory, which must be complete and flushed.
     `generation` is the generation of the volume on the source node.
@@ -226,7 +231,7 @@ def install_moved_data(
         if not folder.has(INCOMING):
             raise VolumeError(f"volume {volume} was deleted on this node during the move")
         if folder.resolve_displacement(folder.decide_move(marker, transfer_token)) is DisplacedDataAction.SET_ASIDE:
-            folder.quarantine(DATA, f"{volume}.lost-{date}")
+            folder.quarantine(DATA, f"{volume}.lost-{quarantine_date}")
         if not successor:
             # The note comes first, so that this move can be repeated after a crash.
             allow_replacement(storage, volume, transfer_token)
@@ -292,7 +297,7 @@ def finish_replica(
     generation: Generation | None,
     *,
     base: str,
-    date: str,
+    quarantine_date: str,
     snapshot_at: Instant = NEVER,
     keeps_generations: bool = True,
 ) -> None:
@@ -308,7 +313,7 @@ def finish_replica(
         # Quarantine before the new replica gets its name, or a later round would mistake one without a generation for
         # its predecessor.
         for old in rotation.set_aside:
-            folder.quarantine(REPLICA_PREFIX + old, f"{volume}.lost-{date}")
+            folder.quarantine(REPLICA_PREFIX + old, f"{volume}.lost-{quarantine_date}")
         marker = VolumeMarker(DirectoryRole.REPLICA, generation, snapshot=snapshot, snapshot_at=snapshot_at)
         stored = StoredMarker(marker, sequence=1 + max((one.sequence for one in older), default=0))
         # A round is repeated as a whole if another volume of its group did not finish.
@@ -345,7 +350,7 @@ def list_replicas(storage: VolumeStorage, volume: str) -> list[VolumeMarker]:
 
 
 def install_replicas(
-    storage: VolumeStorage, volumes: Sequence[str], snapshot: str, date: str, successors: Sequence[str] = ()
+    storage: VolumeStorage, volumes: Sequence[str], snapshot: str, quarantine_date: str, successors: Sequence[str] = ()
 ) -> None:
     """Replace each volume's data directory with its replica of `snapshot`, and mark the directory INCOMING. All volumes
     are checked first, and nothing changes if any volume fails the check.
@@ -361,7 +366,7 @@ def install_replicas(
     for folder, successor in pending:
         with storage.lock(folder.volume):
             if folder.check_replica_install(snapshot, successor):
-                folder.install_replica(snapshot, successor, date)
+                folder.install_replica(snapshot, successor, quarantine_date)
 
 
 def quarantine_volume(storage: VolumeStorage, volume: str, name: str, token: str = "") -> str:
@@ -395,7 +400,7 @@ def promote(
     generation: Generation,
     promotion: VolumePromotion,
     labels: Mapping[str, str],
-    date: str,
+    quarantine_date: str,
 ) -> None:
     """Make one of the volume's directories the primary directory of `generation`. The generation must already be
     committed to the store.
@@ -421,10 +426,10 @@ def promote(
         if stored is not None and rules.is_same_or_newer(stored.marker.generation, generation.token):
             return
         if not is_existing:
-            folder.promote_fresh(primary, date, adopts=promotion.source is PromotionSource.NEW)
+            folder.promote_fresh(primary, quarantine_date, adopt_existing=promotion.source is PromotionSource.NEW)
         elif promotion.location:
             assert chosen is not None, "the directory to promote must exist"
-            folder.promote_other(chosen, promotion.token, primary, date)
+            folder.promote_directory(chosen, promotion.token, primary, quarantine_date)
         else:
             is_unmarked = promotion.source is PromotionSource.UNMARKED
             if not (stored is None if is_unmarked else rules.matches_promotion(stored, promotion.token)):
@@ -609,17 +614,17 @@ class _VolumeFolder:
             return "has data that the cluster does not track"
         return "was written to after it was superseded" if self._is_written_after_marker() else ""
 
-    def write_marker(self, name: str, stored: StoredMarker | None) -> None:
-        if stored is None:
+    def write_marker(self, name: str, stored_marker: StoredMarker | None) -> None:
+        if stored_marker is None:
             self._storage.delete_note(self.volume, get_marker_name(name))
         else:
-            self._storage.write_note(self.volume, get_marker_name(name), rules.encode_marker(stored))
+            self._storage.write_note(self.volume, get_marker_name(name), rules.encode_marker(stored_marker))
 
-    def mark_data(self, stored: StoredMarker) -> None:
+    def mark_data(self, stored_marker: StoredMarker) -> None:
         """Write a marker for the existing `_data` directory, and delete the notes (metadata files) that described the
         directory's former role.
         """
-        self.write_marker(DATA, stored)
+        self.write_marker(DATA, stored_marker)
         self._delete_notes()
 
     def _delete_notes(self) -> None:
@@ -627,10 +632,10 @@ class _VolumeFolder:
         self._storage.delete_note(self.volume, _LAST_PASS_NOTE)
         self.delete_all(_INSTALLED_SNAPSHOT_PREFIX)
 
-    def move(self, name: str, target: _VolumeFolder, new_name: str, stored: StoredMarker | None) -> None:
-        """Move a directory to an unused name, and give it the marker `stored`."""
+    def move(self, name: str, target: _VolumeFolder, new_name: str, stored_marker: StoredMarker | None) -> None:
+        """Move a directory to an unused name, and give it the marker `stored_marker`."""
         assert not target.has(new_name), "the new name must be unused, or the marker would describe the wrong data"
-        target.write_marker(new_name, stored)
+        target.write_marker(new_name, stored_marker)
         self._storage.rename(self.volume, name, target.volume, new_name)
         self.write_marker(name, None)
 
@@ -648,10 +653,10 @@ class _VolumeFolder:
             if name.startswith(prefixes):
                 self._storage.delete(self.volume, name)
 
-    def create_data(self, stored: StoredMarker | None = None) -> None:
+    def create_data(self, stored_marker: StoredMarker | None = None) -> None:
         """Create an empty `_data` directory, which must not exist yet."""
         self._delete_notes()
-        self.write_marker(DATA, stored)
+        self.write_marker(DATA, stored_marker)
         if self.has(_SPARE_DIR):
             self._storage.rename(self.volume, _SPARE_DIR, self.volume, DATA)
         else:
@@ -692,12 +697,12 @@ class _VolumeFolder:
             self.write_marker(REPLACED, None)
             self._storage.delete(self.volume, REPLACED)
 
-    def _move_unshared(self, name: str, target: _VolumeFolder, stored: StoredMarker | None) -> None:
+    def _move_unshared(self, name: str, target: _VolumeFolder, stored_marker: StoredMarker | None) -> None:
         """Move a directory so that it becomes the `_data` of `target`. A replica that has hard links to other
         directories is copied first, so that later writes to `_data` cannot modify another replica.
         """
         if not name.startswith(REPLICA_PREFIX) or not self._storage.shares_files(self.volume, name):
-            self.move(name, target, DATA, stored)
+            self.move(name, target, DATA, stored_marker)
             return
         self._storage.delete(self.volume, _PRIVATE_COPY_DIR)
         try:
@@ -706,7 +711,7 @@ class _VolumeFolder:
             self._storage.delete(self.volume, _PRIVATE_COPY_DIR)  # it has probably filled the disk
             raise
         self._storage.flush(self.volume)
-        self.move(_PRIVATE_COPY_DIR, target, DATA, stored)
+        self.move(_PRIVATE_COPY_DIR, target, DATA, stored_marker)
         self.move_to_trash(name)
         self.delete_all(_TRASH_PREFIX)
 
@@ -772,30 +777,30 @@ class _VolumeFolder:
             return decision
         return DisplacedDataAction.SET_ASIDE if self._is_written_after_marker() else DisplacedDataAction.DELETE
 
-    def swap_in_move(self, stored: StoredMarker | None) -> None:
+    def swap_in_move(self, stored_marker: StoredMarker | None) -> None:
         """Replace `_data`, if it is still there, with `INCOMING`."""
         if self.has(DATA):
             self._delete_replaced_data()
             self.move(DATA, self, REPLACED, self.read_marker(DATA))
-        self.move(INCOMING, self, DATA, stored)
-        if stored is not None:
+        self.move(INCOMING, self, DATA, stored_marker)
+        if stored_marker is not None:
             self._delete_notes()
 
-    def _clear_data(self, date: str, *, may_delete: bool = False) -> None:
+    def _clear_data(self, quarantine_date: str, *, may_delete: bool = False) -> None:
         """Remove `_data`. Its contents are quarantined unless `may_delete` is set."""
         self._delete_replaced_data()
         if may_delete or self._storage.is_empty(self.volume, DATA):
             self.move_to_trash(DATA)
         else:
-            self.quarantine(DATA, f"{self.volume}.lost-{date}")
+            self.quarantine(DATA, f"{self.volume}.lost-{quarantine_date}")
         self._delete_notes()
 
-    def _move_replica_to_data(self, snapshot: str, stored: StoredMarker | None) -> None:
+    def _move_replica_to_data(self, snapshot: str, stored_marker: StoredMarker | None) -> None:
         # Deleting the replicas that this one includes usually leaves it without shared files, which saves copying it.
         for obsolete in rules.find_obsolete_replicas(self.list_replicas(), snapshot):
             self.move_to_trash(REPLICA_PREFIX + obsolete)
         self.delete_all(_TRASH_PREFIX, PARTIAL_REPLICA)
-        self._move_unshared(REPLICA_PREFIX + snapshot, self, stored)
+        self._move_unshared(REPLICA_PREFIX + snapshot, self, stored_marker)
 
     def _is_replica_in_place(self, snapshot: str) -> bool:
         stored = self.read_marker(DATA)
@@ -819,7 +824,7 @@ class _VolumeFolder:
             self._decide_displacement(self.read_replica(REPLICA_PREFIX + snapshot).marker)
         return True
 
-    def install_replica(self, snapshot: str, successor: str, date: str) -> None:
+    def install_replica(self, snapshot: str, successor: str, quarantine_date: str) -> None:
         """Replace the volume's data directory with a replica. If the replica is already installed, only update the
         successor in its marker.
         """
@@ -834,7 +839,8 @@ class _VolumeFolder:
         replica = self.read_replica(REPLICA_PREFIX + snapshot)
         marker = evolve(replica.marker, role=DirectoryRole.INCOMING, successor=successor)
         self._clear_data(
-            date, may_delete=self.resolve_displacement(self._decide_displacement(marker)) is DisplacedDataAction.DELETE
+            quarantine_date,
+            may_delete=self.resolve_displacement(self._decide_displacement(marker)) is DisplacedDataAction.DELETE,
         )
         if not successor:
             # Until the managers learn of the failover, the lost node may return with newer data.
@@ -843,25 +849,29 @@ class _VolumeFolder:
         stored = StoredMarker(marker, is_protected=replica.is_protected)
         self._move_replica_to_data(snapshot, stored if successor else None)
 
-    def promote_fresh(self, primary: StoredMarker, date: str, *, adopts: bool) -> None:
-        """Make an empty directory the volume's primary directory. If `adopts` is true and the volume has unmarked data,
-        make that data the primary directory instead.
+    def promote_fresh(self, primary_marker: StoredMarker, quarantine_date: str, *, adopt_existing: bool) -> None:
+        """Make an empty directory the volume's primary directory. If `adopt_existing` is true and the volume has
+        unmarked data, make that data the primary directory instead.
         """
         self.repair()
         directory = self._scan_data(None)
-        if adopts and directory.marker.role is DirectoryRole.PRIMARY:
+        if adopt_existing and directory.marker.role is DirectoryRole.PRIMARY:
             return  # the leader adopts its generation
         # A service that explicitly mounts `NAME.lost-DATE` wants the data in it.
-        is_adopted = adopts and (directory.marker.role is DirectoryRole.UNMARKED or bool(directory.set_aside_as))
+        is_adopted = adopt_existing and (
+            directory.marker.role is DirectoryRole.UNMARKED or bool(directory.set_aside_as)
+        )
         if not is_adopted:
             self.check_not_in_use()
         if is_adopted or directory.is_empty:
-            self.mark_data(primary)
+            self.mark_data(primary_marker)
         else:
-            self._clear_data(date)
-            self.create_data(primary)
+            self._clear_data(quarantine_date)
+            self.create_data(primary_marker)
 
-    def promote_other(self, directory: VolumeDirectory, token: str, primary: StoredMarker, date: str) -> None:
+    def promote_directory(
+        self, directory: VolumeDirectory, token: str, primary_marker: StoredMarker, quarantine_date: str
+    ) -> None:
         """Make a replica or quarantined data the primary."""
         holder, name = (
             _VolumeFolder(self._storage, directory.set_aside_as or self.volume),
@@ -873,12 +883,12 @@ class _VolumeFolder:
         if directory.set_aside_as:
             holder.check_not_in_use()
         self.repair()
-        self._clear_data(date)
+        self._clear_data(quarantine_date)
         if not directory.set_aside_as:
-            self._move_replica_to_data(directory.marker.snapshot, primary)
+            self._move_replica_to_data(directory.marker.snapshot, primary_marker)
             return
         with self._storage.lock(holder.volume):
-            holder.move(DATA, self, DATA, primary)
+            holder.move(DATA, self, DATA, primary_marker)
             holder.create_data()
             holder.remove_if_vacant()
         self.delete_all(_TRASH_PREFIX)

@@ -51,16 +51,16 @@ class ReplicationRoundParameters:
     keeps_generations: bool = False
 
 
-def allow_path_replacement(data: Path, transfer_token: str = "") -> None:
-    """Call `procedures.allow_replacement` for the volume whose data directory is `data`."""
-    procedures.allow_replacement(*open_folder_storage(data), transfer_token)
+def allow_path_replacement(data_dir: Path, transfer_token: str = "") -> None:
+    """Call `procedures.allow_replacement` for the volume whose data directory is `data_dir`."""
+    procedures.allow_replacement(*open_folder_storage(data_dir), transfer_token)
 
 
-def ensure_origin_id(data: Path, new_id: str) -> str:
+def ensure_origin_id(data_dir: Path, new_id: str) -> str:
     """Return the ID that distinguishes this volume from earlier or later volumes of the same name on this node. If the
     volume has no ID yet, store and return `new_id`.
     """
-    mark = data.with_name(_ORIGIN_NOTE)
+    mark = data_dir.with_name(_ORIGIN_NOTE)
     try:
         if not mark.exists():
             write_note(mark, new_id)
@@ -69,26 +69,26 @@ def ensure_origin_id(data: Path, new_id: str) -> str:
     return mark.read_text()
 
 
-def has_replica_of_other_origin(data: Path, host: str, origin: str) -> bool:
+def has_replica_of_other_origin(data_dir: Path, host: str, origin: str) -> bool:
     """Return True if a local replica came from an earlier volume of the same name on `host`, rather than from the
     volume whose origin ID is `origin`.
     """
-    mark = data.with_name(_SOURCE_NOTE)
-    if not mark.exists() or not any(data.parent.glob(f"{REPLICA_PREFIX}*")):
+    mark = data_dir.with_name(_SOURCE_NOTE)
+    if not mark.exists() or not any(data_dir.parent.glob(f"{REPLICA_PREFIX}*")):
         return False
     source, _, before = mark.read_text().partition(" ")
     return source == host and before not in ("", origin)
 
 
-def create_partial_replica(data: Path, base: str) -> tuple[Path, bool]:
+def create_partial_replica(data_dir: Path, base_snapshot: str) -> tuple[Path, bool]:
     """Create the directory for the next replica. Return the directory, and a flag that is True if it was prefilled with
-    the content of the replica `base`.
+    the content of the replica `base_snapshot`.
     """
-    if data.name != DATA:
-        raise TreeCopyError(f"the engine uses an unsupported volume layout: {data}")
-    part, last = data.with_name(PARTIAL_REPLICA), data.with_name(REPLICA_PREFIX + base)
+    if data_dir.name != DATA:
+        raise TreeCopyError(f"the engine uses an unsupported volume layout: {data_dir}")
+    part, last = data_dir.with_name(PARTIAL_REPLICA), data_dir.with_name(REPLICA_PREFIX + base_snapshot)
     remove(part)
-    is_based = bool(base) and last.is_dir()
+    is_based = bool(base_snapshot) and last.is_dir()
     if is_based:
         link_tree(last, part)
     else:
@@ -97,11 +97,11 @@ def create_partial_replica(data: Path, base: str) -> tuple[Path, bool]:
 
 
 def commit_replica(
-    data: Path,
+    data_dir: Path,
     snapshot: str,
     host: str,
     origin: str,
-    round: ReplicationRoundParameters = ReplicationRoundParameters(),
+    parameters: ReplicationRoundParameters = ReplicationRoundParameters(),
     storage: VolumeStorage | None = None,
 ) -> None:
     """Finish a fully received replica: record its source, flush it to disk, give it its final name, and rotate the
@@ -109,16 +109,16 @@ def commit_replica(
 
     Quarantining older replicas requires a `storage` that is connected to the engine.
     """
-    write_note(data.with_name(_SOURCE_NOTE), f"{host} {origin}")
+    write_note(data_dir.with_name(_SOURCE_NOTE), f"{host} {origin}")
     procedures.finish_replica(
-        storage or open_folder_storage(data)[0],
-        data.parent.name,
+        storage or open_folder_storage(data_dir)[0],
+        data_dir.parent.name,
         snapshot,
-        round.generation,
-        base=round.base,
-        date=round.date,
-        snapshot_at=round.snapshot_at,
-        keeps_generations=round.keeps_generations,
+        parameters.generation,
+        base=parameters.base,
+        quarantine_date=parameters.date,
+        snapshot_at=parameters.snapshot_at,
+        keeps_generations=parameters.keeps_generations,
     )
 
 
@@ -157,7 +157,7 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
     try:
         for sender in senders:
             spool: IO[bytes] = TemporaryFile(dir=folder)  # noqa: SIM115 - `HeldSnapshot` closes it
-            rest = sender.generate_chunks(sender.number, is_moment=True)
+            rest = sender.generate_chunks(sender.number, is_snapshot=True)
             found.append(HeldSnapshot(spool, rest))
             # An empty chunk marks the point from which the rest of the pass no longer depends on the live files.
             while part := next(rest):

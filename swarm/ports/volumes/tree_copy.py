@@ -121,24 +121,24 @@ class TreeSender:
         return number
 
     def generate_chunks(
-        self, receiver_pass: int, *, is_moment: bool = False, is_at_rest: bool = False
+        self, receiver_pass: int, *, is_snapshot: bool = False, is_at_rest: bool = False
     ) -> Generator[bytes, None, None]:
         """Yield the chunks of the next copy pass, for a receiver whose last complete pass had the number `receiver_pass`.
 
-        If `is_moment` is true, this is a snapshot pass: the directory must not be modified until an empty chunk is
+        If `is_snapshot` is true, this is a snapshot pass: the directory must not be modified until an empty chunk is
         yielded, but may be modified after that. If `is_at_rest` is true, the directory must not be modified until the
         pass ends.
         """
         known = self._files if receiver_pass == self.number else None
         # Forget the receiver's state until the pass completes, so that an interrupted pass forces a full copy.
         self._files, self.sent = None, 0
-        number, work = time.time_ns(), _SendPass(self, known or {}, is_moment, is_moment or is_at_rest)
+        number, work = time.time_ns(), _SendPass(self, known or {}, is_snapshot, is_snapshot or is_at_rest)
         work.out += _encode_line({"base": 0 if known is None else receiver_pass, "number": number})
         with closing(work), closing(walk(self.root)) as tree:
             for found in tree:
                 yield from work.send(found)
                 yield from work.flush_if_due()
-            if is_moment:
+            if is_snapshot:
                 yield work.take_chunk()
                 yield b""
             yield from work.send_deferred()
@@ -152,13 +152,13 @@ class _SendPass:
     """
 
     def __init__(
-        self, sender: TreeSender, receiver_files: dict[str, SentFile], is_snapshot: bool, is_awaited: bool
+        self, sender: TreeSender, receiver_files: dict[str, SentFile], is_snapshot: bool, are_writers_stopped: bool
     ) -> None:
-        self._sender, self._receiver_files, self._is_snapshot, self._is_awaited = (
+        self._sender, self._receiver_files, self._is_snapshot, self._are_writers_stopped = (
             sender,
             receiver_files,
             is_snapshot,
-            is_awaited,
+            are_writers_stopped,
         )
         self.files: dict[str, SentFile] = {}
         self.out = bytearray()
@@ -179,7 +179,7 @@ class _SendPass:
         info = entry.info
         about: dict[str, Any] = {
             "name": _encode_path(entry.name), "mode": info.st_mode, "owner": [info.st_uid, info.st_gid],
-            "time": info.st_mtime_ns, "more": tree_files.read_attributes(entry.fd_path, follow=True),
+            "time": info.st_mtime_ns, "more": tree_files.read_attributes(entry.fd_path, follow_symlinks=True),
         }  # fmt: skip
         if stat.S_ISLNK(info.st_mode):
             self.out += _encode_line(about | {"link": _encode_path(os.readlink("", dir_fd=entry.descriptor))})
@@ -212,7 +212,7 @@ class _SendPass:
             self.files[name] = before
             self.out += _encode_line(metadata | {"same": True})
             return
-        if not self._is_awaited:
+        if not self._are_writers_stopped:
             stamp = read_change_stamp(file, metadata, is_synced=True)
         digests = b"" if before is None else before.digests
         # Reflink large files and read them after the pause has ended, to keep the pause short.
@@ -221,7 +221,7 @@ class _SendPass:
             self._clones.append((name, clone, inode, metadata, digests))
             return
         digests = yield from self._send_blocks(file, metadata, digests)
-        self.files[name] = SentFile(inode, () if self._is_awaited else stamp, digests)
+        self.files[name] = SentFile(inode, () if self._are_writers_stopped else stamp, digests)
 
     def _is_path_vacated(self, name: str) -> bool:
         """Return whether this path no longer exists on the sender, while the receiver still has the file that was there."""

@@ -194,10 +194,10 @@ def remove(path: Path) -> None:
     remove_entry(path)
 
 
-def read_attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
+def read_attributes(path: Path | str, *, follow_symlinks: bool) -> dict[str, str]:
     """Return the extended attributes that are copied with a file (ACLs, capabilities and so on), with values in base64."""
     try:
-        names = os.listxattr(path, follow_symlinks=follow)
+        names = os.listxattr(path, follow_symlinks=follow_symlinks)
     except OSError as error:
         if error.errno != errno.ENOTSUP:
             raise
@@ -207,7 +207,7 @@ def read_attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
         if name.startswith(_LOCAL_ATTRIBUTE_PREFIXES):
             continue
         try:
-            found[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow)).decode()
+            found[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow_symlinks)).decode()
         except OSError as error:
             if error.errno != errno.ENODATA:  # ENODATA means that the attribute was just removed
                 raise
@@ -219,7 +219,7 @@ def set_attributes(path: Path, attributes: dict[str, str]) -> bool:
 
     Raises an `OSError` that names the attribute if this file system cannot store it, unless it is only a storage hint.
     """
-    present = read_attributes(path, follow=False)
+    present = read_attributes(path, follow_symlinks=False)
     # A hint that only the target has was inherited from a directory that its administrator configured.
     obsolete = [name for name in present if name not in attributes and not name.startswith(_HINT_ATTRIBUTE_PREFIXES)]
     for name in obsolete:

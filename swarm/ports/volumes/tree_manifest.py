@@ -228,7 +228,7 @@ def punch_holes(root: Path) -> None:
         for found in tree:
             info, path = found.info, root / found.name
             if stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink:
-                attributes = tree_files.read_attributes(path, follow=False)
+                attributes = tree_files.read_attributes(path, follow_symlinks=False)
                 # Without root, a read-only file keeps its zeros.
                 with suppress(PermissionError), open(found.fd_path, "r+b") as opened:
                     _punch_holes_in_file(opened)
@@ -254,13 +254,13 @@ def _read_digests(file: IO[bytes]) -> Iterator[bytes]:
 
 def _digest_metadata(entry: TreeEntry) -> bytes:
     """Return a digest of a file's current size and of all the metadata that a pass sets."""
-    info, attributes = os.fstat(entry.descriptor), tree_files.read_attributes(entry.fd_path, follow=True)
+    info, attributes = os.fstat(entry.descriptor), tree_files.read_attributes(entry.fd_path, follow_symlinks=True)
     fields = info.st_size, info.st_mode, info.st_uid, info.st_gid, info.st_mtime_ns, sorted(attributes.items())
     return digest_of(ascii(fields).encode())
 
 
-def _is_chunk_due(steps: int) -> bool:
+def _is_chunk_due(step_count: int) -> bool:
     """Return True if it is time to send the peer a chunk or a keepalive. Opening a file counts as one step of work, the
     same as a full read.
     """
-    return steps % (BYTES_READ_PER_CHUNK_MAX // _READ_CHUNK_BYTES) == 0
+    return step_count % (BYTES_READ_PER_CHUNK_MAX // _READ_CHUNK_BYTES) == 0

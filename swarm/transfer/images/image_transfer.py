@@ -101,11 +101,11 @@ class ImageTransfer:
             raise ImageNotFound(f"this machine's engine has no image {name}")
         return description
 
-    async def _find_shared_image(self, id: str) -> CatalogEntry | None:
+    async def _find_shared_image(self, image_id: str) -> CatalogEntry | None:
         """Return the entry for an image ID if other nodes can already fetch that image, or else None."""
         names = await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN)
         for entry in self._catalog.entries.values():
-            if entry.id == id and names.get(entry.immutable_name) == id:
+            if entry.id == image_id and names.get(entry.immutable_name) == image_id:
                 return entry
         return None
 
@@ -122,14 +122,14 @@ class ImageTransfer:
             is_built = None
         return ImageProvenance(is_built, digests, shared.digest if shared else "")
 
-    async def _push_image(self, id: str, on_progress: OnProgress) -> str:
+    async def _push_image(self, image_id: str, on_progress: OnProgress) -> str:
         """Push an image to the loopback registry, and return its manifest digest.
 
         The temporary tag is unique to this push and is set by image ID, so a concurrent build cannot change what is pushed.
         """
         tag = self._entropy.bytes(PUSH_TAG_BYTES).hex()
         async with self._push_lock:
-            await self._engine.tag(id, self._repository, tag)
+            await self._engine.tag(image_id, self._repository, tag)
             reported_digest = ""
             progress: dict[str, tuple[int, int]] = {}
             try:
@@ -295,7 +295,7 @@ class ImageTransfer:
                 )
                 raise type(error)(f"{prefix}{error}")
 
-    async def _tag_with_user_name(self, id: str, name: str) -> None:
+    async def _tag_with_user_name(self, image_id: str, name: str) -> None:
         """Tag a fetched image with the name that the user gave it. Do nothing if the name already belongs to an image
         that was built, loaded or pulled on this host.
         """
@@ -305,7 +305,7 @@ class ImageTransfer:
             entries = [entry for entry in self._catalog.entries.values() if entry.id == current["Id"]]
             if not entries or not all(entry.is_fetched for entry in entries):
                 return
-        await self._engine.tag(id, *name.rsplit(":", 1))
+        await self._engine.tag(image_id, *name.rsplit(":", 1))
 
     # --- inventory and garbage collection --------------------------------------------------------------------------
     async def list_images(self) -> list[CatalogEntry]:

@@ -371,14 +371,14 @@ class VolumeReplication:
         request: ReceiveSnapshot,
         name: str,
         receiver: TreeReceiver,
-        rounds: Mapping[str, ReplicationRoundParameters],
+        parameters_by_volume: Mapping[str, ReplicationRoundParameters],
     ) -> None:
         """Update a replica when the source node does not know which files it contains. Send the source a manifest of
         the files first, so that unchanged data is not transferred again.
         """
         target = _build_request_target(request, {"volume": name, "manifest": 1})
         await send_manifest(self._dial, request.source, target, receiver, self._disk_threads)
-        await self._receive_pass_freeing_space(request, name, receiver, rounds)
+        await self._receive_pass_freeing_space(request, name, receiver, parameters_by_volume)
         await threads.run_sync(punch_holes, receiver.root)
 
     async def _receive_pass_freeing_space(
@@ -386,7 +386,7 @@ class VolumeReplication:
         request: ReceiveSnapshot,
         name: str,
         receiver: TreeReceiver,
-        rounds: Mapping[str, ReplicationRoundParameters],
+        parameters_by_volume: Mapping[str, ReplicationRoundParameters],
     ) -> None:
         """Receive a copy pass. If the disk is too full, free space and try again. Space is freed by deleting the
         replicas that would be deleted at the end of the round anyway.
@@ -397,7 +397,7 @@ class VolumeReplication:
                 procedures.free_replica_space(
                     storage, volume, one.generation, base=one.base, keeps_generations=one.keeps_generations
                 )
-                for volume, one in rounds.items()
+                for volume, one in parameters_by_volume.items()
             ]
 
         try:

@@ -326,7 +326,7 @@ def test_attributes_that_cannot_be_listed_are_not_dropped(tmp_path: Path, monkey
 
     monkeypatch.setattr(os, "listxattr", fail)
     code = errno.ENOTSUP
-    assert tree_files.read_attributes(tmp_path, follow=False) == {}
+    assert tree_files.read_attributes(tmp_path, follow_symlinks=False) == {}
     code = errno.EIO
     with pytest.raises(OSError, match="Input/output error"):
-        tree_files.read_attributes(tmp_path, follow=False)
+        tree_files.read_attributes(tmp_path, follow_symlinks=False)

@@ -182,7 +182,7 @@ def promote(storage: VolumeStorage, source: PromotionSource, location: str = "",
 
 
 def finish(storage: VolumeStorage, snapshot: str, source: Generation | None, base: str) -> None:
-    procedures.finish_replica(storage, "db", snapshot, source, base=base, date=DATE)
+    procedures.finish_replica(storage, "db", snapshot, source, base=base, quarantine_date=DATE)
 
 
 MOVE = ProcedureCall(

@@ -444,7 +444,7 @@ def test_random_changes_are_copied_and_previous_replica_is_unchanged(
         for _ in range(draw.randrange(15)):
             apply_random_change(sender.root, draw)
         receiver.start_pass()
-        parts = list(sender.generate_chunks(receiver.number, is_moment=is_beside))
+        parts = list(sender.generate_chunks(receiver.number, is_snapshot=is_beside))
         receiver.write(b"".join(parts))
         assert receiver.is_whole and parts.count(b"") == is_beside
         assert content(receiver.root) == content(sender.root) and group_hard_links(receiver.root) == group_hard_links(

@@ -79,7 +79,7 @@ def inspect(root: Path) -> dict[str, object]:
                     if os.lseek(opened.fileno(), at, os.SEEK_DATA) == at:
                         allocated.append(at)
         first = first_names.setdefault(path.lstat().st_ino, name)
-        found[name] = basics, tree_files.read_attributes(path, follow=False), first, allocated
+        found[name] = basics, tree_files.read_attributes(path, follow_symlinks=False), first, allocated
     return found
 
 

@@ -190,11 +190,11 @@ def forgotten_volume_starts_stale() -> list[Patch]:
     """After `volume rm`, a new service adopts the stale data that a move left on its node."""
     promote = procedures._VolumeFolder.promote_fresh
 
-    def promote_fresh(self: Any, primary: Any, date: str, *, adopts: bool) -> None:
-        if adopts and (stored := self.read_marker("_data")) and stored.marker.role is not DirectoryRole.PRIMARY:
+    def promote_fresh(self: Any, primary: Any, date: str, *, adopt_existing: bool) -> None:
+        if adopt_existing and (stored := self.read_marker("_data")) and stored.marker.role is not DirectoryRole.PRIMARY:
             self.write_marker("_data", None)
             self._delete_notes()
-        promote(self, primary, date, adopts=adopts)
+        promote(self, primary, date, adopt_existing=adopt_existing)
 
     return [(procedures._VolumeFolder, "promote_fresh", promote_fresh)]
 

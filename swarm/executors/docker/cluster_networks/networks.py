@@ -93,7 +93,7 @@ class DockerNetworks:
         self._directory = directory
         self._links = links
         self._balancer = VirtualIpBalancer(links)
-        self._firewalls = NetworkFirewallExceptions(links.inside)
+        self._firewalls = NetworkFirewallExceptions(links.netns_prefix)
         self.guests = StandaloneContainerTracker(engine)
         self._desired: dict[int, tuple[NodeNetwork, frozenset[str]]] = {}
         """The networks that have been connected since this process started, with their peers, by network number."""

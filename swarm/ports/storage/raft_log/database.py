@@ -109,7 +109,7 @@ class LogDatabase:
             self._rows.next_seq - 1, entries[-1].index if entries else 0, self._snapshots.number, boot=boot_id
         )
         is_mark_lost = marker is None and expects_end_marker(db)
-        self._end = compute_end_marker(marker, found, is_doubtful=bool(repair_note) or is_mark_lost)
+        self._end = compute_end_marker(marker, found, may_have_lost_writes=bool(repair_note) or is_mark_lost)
         if self._end_file.write(self._end, flush=True):
             set_expects_end_marker(db)
         if not self._end.gap:

@@ -44,29 +44,29 @@ class LogEnd:
     """The host's boot ID at the time the marker was written."""
 
 
-def detect_gap(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) -> LogGap:
+def detect_gap(marker: LogEnd | None, actual_end: LogEnd, *, may_have_lost_writes: bool) -> LogGap:
     """Return whether a newly opened log has lost writes.
 
     `actual_end` is where the log really ends, and `marker` is the stored end marker, or None if there is none.
-    `is_doubtful` is true after a torn write or if the marker was lost.
+    `may_have_lost_writes` is true after a torn write or if the marker was lost.
     """
     if not actual_end.row:
         return LogGap.NONE  # The whole log is missing, which is reported as a separate error.
     if marker is None:
-        return LogGap.POSSIBLE if is_doubtful else LogGap.NONE
+        return LogGap.POSSIBLE if may_have_lost_writes else LogGap.NONE
     if actual_end.row < marker.row or actual_end.snapshot < marker.snapshot:
         return LogGap.CERTAIN
     if marker.gap:
         return marker.gap
     # Within one boot the marker is exact, so a torn write beyond it was never acknowledged.
-    return LogGap.POSSIBLE if is_doubtful and actual_end.boot != marker.boot else LogGap.NONE
+    return LogGap.POSSIBLE if may_have_lost_writes and actual_end.boot != marker.boot else LogGap.NONE
 
 
-def compute_end_marker(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) -> LogEnd:
+def compute_end_marker(marker: LogEnd | None, actual_end: LogEnd, *, may_have_lost_writes: bool) -> LogEnd:
     """Return the end marker for a newly opened log. The marker records whether the log has lost writes, and the last
     index that the log is known to have contained.
     """
-    gap = detect_gap(marker, actual_end, is_doubtful=is_doubtful)
+    gap = detect_gap(marker, actual_end, may_have_lost_writes=may_have_lost_writes)
     return evolve(actual_end, gap=gap, index=max(actual_end.index, marker.index if marker is not None and gap else 0))
 
 

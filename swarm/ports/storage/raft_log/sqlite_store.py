@@ -70,7 +70,7 @@ class SqliteLogStore:
         if batch.snapshot is not None:
             return False
         work = partial(self._call_translating_errors, partial(self._database.append, batch))
-        self._worker.submit(work, partial(_report_outcome, done), then=self._database.write_end_marker)
+        self._worker.submit(work, partial(_report_outcome, done), follow_up=self._database.write_end_marker)
         return True
 
     async def wait_for_writes(self) -> None:
@@ -143,20 +143,20 @@ class SqliteLogStore:
             self._worker.stop()
             self._snapshot_worker.stop()
 
-    async def _run_in_log_thread(self, work: Callable[[], T]) -> T:
+    async def _run_in_log_thread(self, function: Callable[[], T]) -> T:
         return await self._worker.run(
-            partial(self._call_translating_errors, work), then=self._database.write_end_marker
+            partial(self._call_translating_errors, function), follow_up=self._database.write_end_marker
         )
 
-    def _call_translating_errors(self, work: Callable[[], T]) -> T:
+    def _call_translating_errors(self, function: Callable[[], T]) -> T:
         try:
-            return work()
+            return function()
         except sqlite3.Error as error:
             raise translate_sqlite_error(self._path, error) from error
 
-    async def _run_in_snapshot_thread(self, work: Callable[[], T]) -> T:
+    async def _run_in_snapshot_thread(self, function: Callable[[], T]) -> T:
         try:
-            return await self._snapshot_worker.run(work)
+            return await self._snapshot_worker.run(function)
         except OSError as error:
             raise translate_os_error(self._path, error) from error
 

@@ -122,7 +122,7 @@ def read_wal(path: Path) -> WalFrames | None:
     return _scan_frames(data, FRAME_HEADER_BYTES + page_bytes, order, sums)
 
 
-def _scan_frames(data: bytes, frame_bytes: int, byte_order: str, sums: tuple[int, int]) -> WalFrames:
+def _scan_frames(data: bytes, frame_bytes: int, byte_order: str, running_checksum: tuple[int, int]) -> WalFrames:
     salts = data[16:24]
     chain = True
     valid = last = ended_after = ended_at = 0
@@ -134,8 +134,10 @@ def _scan_frames(data: bytes, frame_bytes: int, byte_order: str, sums: tuple[int
         if chain:
             body = data[start + FRAME_HEADER_BYTES : start + frame_bytes]
             if data[start + 8 : start + 16] == salts and len(body) == frame_bytes - FRAME_HEADER_BYTES:
-                sums = _compute_checksum(body, byte_order, _compute_checksum(data[start : start + 8], byte_order, sums))
-                chain = sums == struct.unpack(">2I", data[start + 16 : start + 24])
+                running_checksum = _compute_checksum(
+                    body, byte_order, _compute_checksum(data[start : start + 8], byte_order, running_checksum)
+                )
+                chain = running_checksum == struct.unpack(">2I", data[start + 16 : start + 24])
             else:
                 chain = False
         if not same_generation:
@@ -158,8 +160,8 @@ def _is_same_generation(frame_salts: bytes, salts: bytes) -> bool:
     return frame_salts == salts or sum(map(operator.eq, frame_salts, salts)) >= MATCHING_SALT_BYTES_MIN
 
 
-def _compute_checksum(data: bytes, byte_order: str, sums: tuple[int, int]) -> tuple[int, int]:
-    s0, s1 = sums
+def _compute_checksum(data: bytes, byte_order: str, running_checksum: tuple[int, int]) -> tuple[int, int]:
+    s0, s1 = running_checksum
     for first, second in struct.iter_unpack(f"{byte_order}2I", data):
         s0 = (s0 + first + s1) & 0xFFFFFFFF
         s1 = (s1 + second + s0) & 0xFFFFFFFF

@@ -135,7 +135,7 @@ async def test_remnants_of_failed_writes_are_not_corruption_within_same_boot(
     ],
 )
 def test_gap_is_derived_from_end_markers(before: LogEnd | None, found: LogEnd, is_torn: bool, gap: LogGap) -> None:
-    assert detect_gap(before, found, is_doubtful=is_torn) is gap
+    assert detect_gap(before, found, may_have_lost_writes=is_torn) is gap
 
 
 @pytest.mark.parametrize("damage", [b"", b"short", bytes(73), None])
