@@ -49,7 +49,7 @@ class HttpListeners:
     def __init__(self, server: HttpServer, job: Callable[..., trio.CancelScope], log_prefix: str) -> None:
         self._server = server
         self._job = job
-        self._what = log_prefix
+        self._log_prefix = log_prefix
         self._sockets: dict[ServedSocket, trio.CancelScope] = {}
 
     async def open(self, socket: ServedSocket) -> None:
@@ -87,7 +87,7 @@ class HttpListeners:
                     await self._server.serve(listener, connections)
             except DialError as error:
                 if str(error) != str(socket.failure):
-                    log.warning("%s: %s", self._what, error)
+                    log.warning("%s: %s", self._log_prefix, error)
                 socket.failure = error
                 socket.tried.set()
             await trio.sleep(LISTEN_RETRY_DELAY_S)

@@ -317,7 +317,7 @@ def test_quorum_is_protected_and_survivor_can_force_a_new_cluster(three: LocalCl
     for command, target in ((["node", "demote", second], name), (["leave"], second), (["node", "demote", name], name)):
         refused = three.attempt(*command, node=target)
         assert refused.returncode == 1, refused.stdout
-        assert "3 managers, 2 reachable: removing" in refused.stderr and "would leave 1 of 2" in refused.stderr
+        assert "2 of 3 managers are reachable: removing" in refused.stderr and "would leave 1 of 2" in refused.stderr
     wait_until(lambda: nodes(three, name)[first].node.status.state.name != "READY", "its node is not ready")
     assert "demote" in three.attempt("node", "rm", first, node=name).stderr
     three.run("node", "rm", "--force", first, node=name)

@@ -140,7 +140,7 @@ def test_log_follower_is_notified_of_hung_node_and_resumes_when_it_returns() -> 
             while not (item := await inlet.receive()).note:
                 pass
             assert 5 < trio.current_time() - began <= 16
-            assert f"on {hangs} is incomplete" in item.note and "resumes when the node reconnects" in item.note
+            assert f"on {hangs} is incomplete" in item.note and "will resume when the node reconnects" in item.note
             await trio.sleep(5)
             world.resume(hangs)
             machine = world.nodes[hangs].machine

@@ -394,7 +394,7 @@ class Agent(TaskAccessHandlers):
             self._leaving.clear()
             if self._volumes is not None:
                 self._volumes.is_leaving = False
-            self._restart_session("resynchronizing after a failed attempt to leave the cluster")
+            self._restart_session("resynchronizing this node's assignments after a failed attempt to leave the cluster")
 
     def _finish_leave_if_empty(self) -> None:
         if not self._tasks.known and self._leaving:

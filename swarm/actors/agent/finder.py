@@ -273,7 +273,7 @@ class ManagerPool:
             except (trio.EndOfChannel, trio.TooSlowError):
                 pass  # That manager is no longer the leader.
             except SwarmError as error:
-                log.debug("cannot subscribe to %s on the leader: %s", to, error.text)
+                log.debug("cannot subscribe to actor %s on the leader: %s", to, error.text)
             on_disconnect()
             await trio.sleep(RESUBSCRIBE_DELAY_S)
 

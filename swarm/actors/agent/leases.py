@@ -77,9 +77,7 @@ class LeaseKeeper:
                 if id in self._refused:
                     raise self._refused.pop(id)
             return
-        raise TemporaryError(
-            "waiting for a lease, because the task must never run twice: the managers are not responding"
-        )
+        raise TemporaryError("waiting for a lease for this at-most-one task: the managers are not responding")
 
     def hold(self, workload: Workload) -> None:
         if workload.task_id not in self._held:
@@ -191,9 +189,7 @@ class LeaseKeeper:
                     executor.lease(workload, expires_at)
                 )
             if limit.cancelled_caught:
-                raise TemporaryError(
-                    "the runtime is not responding, so it cannot enforce the lease of a task that must never run twice"
-                )
+                raise TemporaryError("cannot enforce the lease of this at-most-one task: the runtime is not responding")
             # The task finished while its lease was being extended, so release the new lease too.
             if id not in self._held:
                 await executor.end_lease(workload)

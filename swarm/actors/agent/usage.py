@@ -185,7 +185,7 @@ def parse_metric_value(text: str) -> float:
     """
     value = float(text.split()[-1]) if text.split() else float("nan")
     if not isfinite(value) or value < 0:
-        raise ValueError(f"{text[:80]!r} does not end with a number")
+        raise ValueError(f"the metric output {text[:80]!r} does not end with a number")
     return value
 
 

@@ -95,7 +95,10 @@ class AuditApi(OperatorApiActor):
             while (await self._fetch_raft_status()).commit_index < last_index:  # noqa: ASYNC110  # Raft has no such event
                 await trio.sleep(PENDING_ENTRIES_POLL_INTERVAL_S)
             return
-        raise SwarmError(ErrorCode.UNAVAILABLE, "earlier changes are not committed yet; try again later")
+        raise SwarmError(
+            ErrorCode.UNAVAILABLE,
+            "cannot write the audit records until earlier Raft log entries are committed; try again later",
+        )
 
     @handles(ReadAudit)
     def read(self, request: ReadAudit, turn: StreamTurn[AuditBatch]) -> None:

@@ -32,7 +32,7 @@ READ_TIMEOUT_S = 20.0
 election.
 """
 COMMIT_TIMEOUT_S = 20.0
-OUTCOME_UNKNOWN_MESSAGE = "the change may still take effect: check before retrying"
+OUTCOME_UNKNOWN_MESSAGE = "the change may still take effect: check whether it was applied before retrying"
 NOT_COMMITTED_MESSAGE = (
     f"too few managers wrote the change to disk in time; {OUTCOME_UNKNOWN_MESSAGE}; run `swarm status` on each "
     "manager to see why"

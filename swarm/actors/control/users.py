@@ -215,7 +215,7 @@ def apply_user_request(users: Sequence[User], request: WriteUser, now: Instant, 
             hint,
         )
     if person.access is not UserRole.DEPLOYER and (person.stacks or person.has_power):
-        text = f"--stack and --allow-power are for deployers; {person.name} is {format_role(person.access)}"
+        text = f"--stack and --allow-power apply only to deployers, but {person.name} is {format_role(person.access)}"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": 'to remove these settings, add --stack "" --no-allow-power'})
     return person
 
@@ -227,9 +227,11 @@ def _apply_quota(user: User, quota: Quota | None) -> User:
     if quota is None:
         return user
     if user.access is not UserRole.DEPLOYER:
-        raise SwarmError(ErrorCode.INVALID, f"--quota is for deployers; {user.name} is {format_role(user.access)}")
+        raise SwarmError(
+            ErrorCode.INVALID, f"--quota applies only to deployers, but {user.name} is {format_role(user.access)}"
+        )
     if not all(most is None or 0 <= most <= QUOTA_VALUE_MAX for most in astuple(quota)):
-        raise SwarmError(ErrorCode.INVALID, "a quota must not be negative or too large")
+        raise SwarmError(ErrorCode.INVALID, f"each quota limit must be between 0 and {QUOTA_VALUE_MAX}")
     return evolve(user, quota=quota)
 
 
@@ -250,7 +252,7 @@ def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) 
             if other.casefold() in map(str.casefold, user.stacks):
                 continue
             if is_in_stack(other, stack):
-                yield f"stack {stack} includes stack {other}{owner}, so {user.name} may also change that stack"
+                yield f"stack {stack} includes stack {other}{owner}, so {user.name} may also change stack {other}"
             elif is_in_stack(stack, other):
                 yield f"stack {stack} is part of stack {other}{owner}, whose deployers may change both stacks"
 
@@ -287,7 +289,7 @@ def require_user(users: Sequence[User], name: str) -> User:
         if person.name == name:
             return person
     raise SwarmError(
-        ErrorCode.NOT_FOUND, f"there is no user {quote_input(name)}", {"hint": "list users with swarm user ls"}
+        ErrorCode.NOT_FOUND, f"there is no user {quote_input(name)}", {"hint": "run `swarm user ls` to list the users"}
     )
 
 

@@ -181,5 +181,5 @@ NAME_LISTERS: Mapping[str, NameLister] = {
 def list_names(view: StoreView, kind: str) -> tuple[str, ...]:
     """Return the sorted names of all objects of one kind, for shell completion."""
     if kind not in NAME_LISTERS:
-        raise SwarmError(ErrorCode.INVALID, f"cannot list names of unknown kind {quote_input(kind)}")
+        raise SwarmError(ErrorCode.INVALID, f"cannot list object names: unknown object kind {quote_input(kind)}")
     return tuple(sorted(set(NAME_LISTERS[kind](view))))

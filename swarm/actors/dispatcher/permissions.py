@@ -100,29 +100,27 @@ def get_permitted_file(view: StoreView, node_id: NodeId, request: GetFile) -> Cl
     """Return the version of the secret or config that the node requested. Raise DENIED or PRECONDITION as documented in
     `GetFile`.
     """
-    what, task = f"{request.kind.value} {request.name}", view.task(request.task_id)
+    file_label, task = f"{request.kind.value} {request.name}", view.task(request.task_id)
     if task is None or task.node_id != node_id:
         raise SwarmError(
-            ErrorCode.DENIED, f"access to {what} denied: task {request.task_id} is not assigned to this node"
+            ErrorCode.DENIED, f"access to {file_label} denied: task {request.task_id} is not assigned to this node"
         )
     if task.status.state.is_terminal:
-        raise SwarmError(ErrorCode.DENIED, f"access to {what} denied: task {task.id} has finished")
+        raise SwarmError(ErrorCode.DENIED, f"access to {file_label} denied: task {task.id} has finished")
     spec = view.spec_of(task)
     wanted = (request.kind, request.name, request.number)
     uses = () if spec is None else spec.task.files
     use = next((use for use in uses if (use.kind, use.name, use.number) == wanted), None)
     if use is None:
-        text = f"access to {what} denied: task {task.id} does not use version {request.number}"
+        text = f"access to {file_label} denied: task {task.id} does not use version {request.number}"
         raise SwarmError(ErrorCode.DENIED, text)
     file = view.files.resolve_reference(use)
     if file is None:
-        text = (
-            f"version {use.number} of {what} was removed; update the service so that its tasks use the latest version"
-        )
+        text = f"version {use.number} of {file_label} was removed; update the service so that its tasks use the latest version"
         raise SwarmError(ErrorCode.PRECONDITION, text)
     node = view.node(node_id)
     if file.template and (node is None or node.description.version < FILE_TEMPLATES_VERSION):
         raise SwarmError(
-            ErrorCode.PRECONDITION, f"{what} is a template, which this node's version of swarm cannot expand"
+            ErrorCode.PRECONDITION, f"{file_label} is a template, which this node's version of swarm cannot expand"
         )
     return file

@@ -97,10 +97,10 @@ class NodePresence:
             if is_other
             else self._clones.is_clone(node.id, incarnation_id)
         ):
-            where = f"{node.description.hostname} ({node.status.address})"
+            original_node = f"{node.description.hostname} ({node.status.address})"
             text = (
-                f"this host's state directory is a copy of the one on {where}, which is already in the "
-                "cluster; to make this host a separate node, run `swarm leave` here, then `swarm join`"
+                f"this host's state directory was copied from node {original_node}, which is already in the cluster; to "
+                "make this host a separate node, run `swarm leave` here, then `swarm join`"
             )
             return SwarmError(ErrorCode.DENIED, text, {CLONE_DETAIL_KEY: node.status.address})
         if session is not None and is_other:

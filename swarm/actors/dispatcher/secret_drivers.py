@@ -115,20 +115,20 @@ async def fetch_secret_content(
     dial: PluginDialer | None, file: ClusterFile, request_body: Mapping[str, Any]
 ) -> FileContent:
     """Fetch a secret's content for one task from its driver. Raise UNAVAILABLE with the reason if that fails."""
-    what = f"secret driver {file.driver}"
+    driver_label = f"secret driver {file.driver}"
     with trio.move_on_after(DRIVER_TIMEOUT_S):
         try:
             stream = None if dial is None else await dial(file.driver)
             if stream is None:
-                text = f"{what} is not responding on the leader; the driver must run on every manager"
+                text = f"{driver_label} is not responding on the leader; the driver must run on every manager"
                 raise SwarmError(ErrorCode.UNAVAILABLE, text)
             body = json.dumps(request_body).encode()
             response = await fetch(stream, "POST", "/SecretProvider.GetSecret", _PLUGIN_REQUEST_HEADERS, body)
             answer = await read_body(response, RESPONSE_BYTES_MAX)
         except HttpClientError as error:
-            raise SwarmError(ErrorCode.UNAVAILABLE, f"{what}: {error}") from None
-        return FileContent(_parse_secret_value(what, response.status, answer), file.template)
-    raise SwarmError(ErrorCode.UNAVAILABLE, f"{what} did not respond within {DRIVER_TIMEOUT_S:g} s")
+            raise SwarmError(ErrorCode.UNAVAILABLE, f"{driver_label}: {error}") from None
+        return FileContent(_parse_secret_value(driver_label, response.status, answer), file.template)
+    raise SwarmError(ErrorCode.UNAVAILABLE, f"{driver_label} did not respond within {DRIVER_TIMEOUT_S:g} s")
 
 
 def _parse_secret_value(driver_label: str, status: int, body: bytes) -> bytes:

@@ -31,8 +31,8 @@ RETRY_DELAY_S = 1.0
 """Seconds between attempts to examine a node."""
 UPGRADE_COMMAND = f"swarm --version; {RESTART_COMMAND}"
 NODE_DOWN_MESSAGE = (
-    "the host, its daemon or its network is down. If it will not come back, remove it on a manager with "
-    "`swarm node rm --force NAME`"
+    "the node's host, daemon or network is down. If the node will not come back, run "
+    "`swarm node rm --force NAME` on a manager"
 )
 _NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 

@@ -93,8 +93,8 @@ class Drills(Actor):
             raise SwarmError(ErrorCode.NOT_FOUND, f"there is no node {request.node_id}")
         if why := describe_quorum_loss(view, node):
             raise SwarmError(ErrorCode.PRECONDITION, why)
-        if missing := list_drill_blockers(view):
-            text = f"cannot start a drill while the cluster is already degraded: {'; '.join(missing)}"
+        if blockers := list_drill_blockers(view):
+            text = f"cannot start a drill while the cluster is already degraded: {'; '.join(blockers)}"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "run `swarm doctor` for suggested fixes"})
         if not request.accepts_data_loss:
             await self._check_no_data_loss(manager, view.dump(), view.version, node.id)
@@ -203,7 +203,7 @@ class Drills(Actor):
 
     async def _ask_other_managers(self, manager: ManagerContext, request: Request[R]) -> R:
         """Send the request to the other managers in turn, and return the first successful reply."""
-        refusal = SwarmError(ErrorCode.PRECONDITION, "no other manager is available to measure the drill")
+        refusal = SwarmError(ErrorCode.PRECONDITION, "no other manager is available to monitor the drill")
         for other in manager.list_manager_actors("drills"):
             try:
                 return await other.ask(request, timeout_s=REQUEST_TIMEOUT_S)

@@ -33,7 +33,7 @@ from swarm.runtime.errors import SwarmError, unwrap_swarm_errors
 
 CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
 """The first path segments of requests that are never sent to the engine."""
-ENGINE_NETWORK_REJECTION = HttpRejection(404, "this network belongs to the Docker Engine")
+ENGINE_NETWORK_REJECTION = HttpRejection(404, "this network is managed by the local Docker Engine, not by the cluster")
 
 RequestAuditor: TypeAlias = Callable[[HttpRequest], Awaitable[HttpRequest | HttpRejection]]
 """A function that writes a request to the audit log, and returns the request with its body still readable."""

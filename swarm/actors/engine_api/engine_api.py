@@ -76,7 +76,7 @@ class DockerApi:
         self.engine = EngineBackend(ports.dial_engine)
         self._dispatcher = ApiDispatcher(self.engine, self._start_job, ports.clock)
         self._listeners = HttpListeners(
-            _UserTrackingHttpServer(self._dispatcher.handle_request), self._start_job, "Docker's API is not served"
+            _UserTrackingHttpServer(self._dispatcher.handle_request), self._start_job, "cannot serve the Docker API"
         )
         self._sockets: dict[SocketConfig, ServedSocket] = {}
         self.cluster: ClusterClient

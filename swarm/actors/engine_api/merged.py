@@ -55,8 +55,8 @@ EVENT_BUFFER_SIZE = 16
 """The number of events to buffer for a slow client. When the buffer is full, the event sources block."""
 UNSAFE_PRUNE_FILTER_REJECTION = HttpRejection(
     400,
-    "label!: this filter would also remove the bridges of the cluster's networks; prune without it, or remove networks "
-    "by name",
+    "the `label!` filter would also remove the bridges of the cluster's networks; prune without this filter, or "
+    "remove networks by name",
 )
 
 

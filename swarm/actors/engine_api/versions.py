@@ -27,12 +27,15 @@ def check_api_version(version: ApiVersion | None) -> HttpRejection | None:
     """Return Docker's error response if this API version is not supported, and None otherwise."""
     if version is None or API_VERSION_MIN <= version <= API_VERSION_MAX:
         return None
-    asked = f"client version {format_api_version(version)} is too"
+    client_version = format_api_version(version)
     if version > API_VERSION_MAX:
         return HttpRejection(
-            400, f"{asked} new. Maximum supported API version is {format_api_version(API_VERSION_MAX)}"
+            400,
+            f"client version {client_version} is too new. Maximum supported API version is {format_api_version(API_VERSION_MAX)}",
         )
     lowest = format_api_version(API_VERSION_MIN)
     return HttpRejection(
-        400, f"{asked} old. Minimum supported API version is {lowest}, please upgrade your client to a newer version"
+        400,
+        f"client version {client_version} is too old. Minimum supported API version is {lowest}, please upgrade "
+        "your client to a newer version",
     )

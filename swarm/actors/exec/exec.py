@@ -198,7 +198,10 @@ class ExecRelay(Actor):
         try:
             view = await manager.store.ask(ReadBarrier(), timeout_s=READ_BARRIER_TIMEOUT_S)
         except SwarmError as error:
-            log.info("using this manager's local state for exec: %s", error.text)
+            log.info(
+                "cannot read the latest cluster state; looking up the exec target in this manager's local copy: %s",
+                error.text,
+            )
         task = resolve_exec_task(view, request.who, self._node.node_id)
         # Authorize again: the gate checked an older view, in which the name may have meant a different or less
         # privileged task.

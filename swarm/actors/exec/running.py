@@ -41,10 +41,10 @@ async def run_local_exec(
                 raise SwarmError(ErrorCode.PRECONDITION, "no Docker Engine is responding on this node")
             program: ExecProcess = _EngineConnectionAdapter(stream)
         case FindFile(path=path):
-            assert controller is not None, "a file lookup needs a task"
+            assert controller is not None, "a task controller is required to look up a file"
             return await sink.send(ExecOutput(exit_code=0, found=await controller.file_stat(path)))
         case ExecSpec() | FileCopySpec():
-            assert controller is not None, "an exec process needs a task"
+            assert controller is not None, "a task controller is required to start an exec process"
             start = controller.run_program(operation) if isinstance(operation, ExecSpec) else controller.copy(operation)
             program = await start
     try:

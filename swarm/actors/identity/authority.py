@@ -204,7 +204,7 @@ class CertificateAuthorityActor(Actor):
         node = view.node(NodeId(self._verify_expired_certificate(request, cluster).node_id))
         if node is None or node.role is not Role.MANAGER:
             raise _make_denied_error(
-                "this node is not a manager according to its own copy of the store; " + _REJOIN_HINT
+                "this node's local copy of the cluster state does not list the node as a manager; " + _REJOIN_HINT
             )
         brief = evolve(
             cluster, settings=evolve(cluster.settings, certificate_expiry_s=PROVISIONAL_CERTIFICATE_LIFETIME_S)
@@ -322,7 +322,9 @@ def _validate_join_request(request: JoinWithToken) -> None:
     for key, value in request.labels.items():
         if not key or len(key.encode()) + len(value.encode()) > LABEL_BYTES_MAX:
             raise SwarmError(
-                ErrorCode.INVALID, f"a label must have a key and may take at most {LABEL_BYTES_MAX} bytes: {key[:40]!r}"
+                ErrorCode.INVALID,
+                f"invalid label {key[:40]!r}: the key must not be empty, and the key and value together must not "
+                f"exceed {LABEL_BYTES_MAX} bytes",
             )
 
 

@@ -63,6 +63,6 @@ async def bootstrap_with_external_ca(
             cluster, create_csr(key), node_id, PeerRole.MANAGER, now, serial, post_to_external_ca
         )
         credentials = Credentials(leaf, key, root)
-        if why := find_handshake_error(credentials, credentials):
-            raise make_unusable_root_error(f"nodes would reject the certificates that {url} signs: {why}")
+        if handshake_error := find_handshake_error(credentials, credentials):
+            raise make_unusable_root_error(f"nodes would reject the certificates that {url} signs: {handshake_error}")
     return save_bootstrap_state(state, settings, cluster_id, node_id, credentials, b"", now)

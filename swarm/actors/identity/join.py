@@ -262,8 +262,10 @@ async def renew_expired(
         _verify_issued_certificate(credentials, issued, node.cluster_id, clock)
         state.save_credentials(credentials)
         return credentials
-    why = "; ".join(problems) or "no manager's address is known"
-    raise SwarmError(ErrorCode.UNAVAILABLE, f"this node's certificate has expired and no manager could renew it: {why}")
+    reasons = "; ".join(problems) or "no manager addresses are known"
+    raise SwarmError(
+        ErrorCode.UNAVAILABLE, f"this node's certificate has expired and no manager could renew it: {reasons}"
+    )
 
 
 def check_certificate_expiry(credentials: Credentials, clock: Clock) -> CertificateExpired | None:
@@ -314,7 +316,7 @@ async def send_to_verified_manager(
             except SwarmError as error:
                 if error.code not in _TRANSIENT_ERROR_CODES or trio.current_time() >= give_up_at:
                     raise
-                progress(f"waiting for the cluster: {error.text}")
+                progress(f"waiting for the cluster to become available: {error.text}")
         await trio.sleep(RETRY_DELAY_S)
 
 

@@ -222,7 +222,9 @@ class Renewer(Actor):
             # The CA has issued another certificate since, so this node needs a fresh one before it can revoke the rest.
             if refusal.code is ErrorCode.OUT_OF_DATE:
                 self._renewed_for_generation = 0
-            self._record_failure(f"older certificates of this manager are still valid: {refusal.text}", refusal)
+            self._record_failure(
+                f"could not revoke this manager's older certificates, so they are still valid: {refusal.text}", refusal
+            )
         else:
             self._failures, self._problem = 0, ""
         self._schedule_renewal_attempt()

@@ -205,7 +205,7 @@ class ImagesActor(OperatorApiActor):
         async def renew() -> None:
             found = decode_registry_login(find_registry_secret(await self._read_latest_view(), request.host))
             if found is None or not found.command:
-                text = f"the cluster has no login for {request.host} with a renewal command"
+                text = f"no credential renewal command is configured for registry {request.host}"
                 raise SwarmError(ErrorCode.NOT_FOUND, text)
             await self._renew_registry_credentials(request.host, found)
 
@@ -289,7 +289,8 @@ class ImagesActor(OperatorApiActor):
                 self._errors.pop((request.digest, node.id), None)
                 if node.id not in have and not self._send_image_instructions(node.id, order):
                     text = (
-                        f"node {format_node_name(view, node.id)} cannot get images: it is down or has no Docker Engine"
+                        f"node {format_node_name(view, node.id)} cannot receive images: the node is down or has "
+                        "no Docker Engine"
                     )
                     raise SwarmError(ErrorCode.PRECONDITION, text)
             return tuple([format_node_name(view, node.id) for node in wanted])
@@ -305,7 +306,10 @@ class ImagesActor(OperatorApiActor):
             for text in dict.fromkeys(request.images):
                 meant = [*match_images(images, text)]
                 if not meant:
-                    hint = "swarm image ls lists the distributed images; use docker image rm on a node to delete others"
+                    hint = (
+                        "run `swarm image ls` to list the distributed images; to delete any other image, run "
+                        "`docker image rm` on its node"
+                    )
                     raise SwarmError(
                         ErrorCode.NOT_FOUND,
                         f"no image {quote_input(text)} has been distributed between nodes",
@@ -315,7 +319,8 @@ class ImagesActor(OperatorApiActor):
             needed = [f"{one.image.name} by {'; '.join(one.services)}" for one in found.values() if one.needs]
             if needed:
                 text = (
-                    f"these images are needed by revisions of services: {', '.join(needed)}; remove the services first"
+                    f"cannot remove images that service revisions still use: {', '.join(needed)}; remove the "
+                    "services first"
                 )
                 raise SwarmError(ErrorCode.PRECONDITION, text)
             for one in found.values():
@@ -407,10 +412,10 @@ async def run_renewal_command(host: str, login: RegistryLogin) -> RegistryLogin:
     """Run the command that renews registry credentials, and return the credentials with the password that the command
     prints. If the command fails, raise PRECONDITION with its error output.
     """
-    why = f"timed out after {LOGIN_COMMAND_TIMEOUT_S:g} s"
+    reason = f"timed out after {LOGIN_COMMAND_TIMEOUT_S:g} s"
     with trio.move_on_after(LOGIN_COMMAND_TIMEOUT_S):
         try:
-            done = await threads.run_process(
+            process = await threads.run_process(
                 ["/bin/sh", "-c", login.command],
                 capture_stdout=True,
                 capture_stderr=True,
@@ -419,13 +424,13 @@ async def run_renewal_command(host: str, login: RegistryLogin) -> RegistryLogin:
                 start_new_session=True,
             )
         except (OSError, subprocess.SubprocessError) as error:
-            why = str(error)
+            reason = str(error)
         else:
-            password = done.stdout[:PASSWORD_BYTES_MAX].decode("utf-8", "replace").strip()
-            if done.returncode == 0 and password:
+            password = process.stdout[:PASSWORD_BYTES_MAX].decode("utf-8", "replace").strip()
+            if process.returncode == 0 and password:
                 return RegistryLogin(login.username, password, login.command)
-            why = (
-                done.stderr.decode("utf-8", "replace").strip()
-                or f"exited with code {done.returncode} without printing a password"
+            reason = (
+                process.stderr.decode("utf-8", "replace").strip()
+                or f"exited with code {process.returncode} without printing a password"
             )
-    raise SwarmError(ErrorCode.PRECONDITION, f"the command that renews the login for {host} failed: {why}")
+    raise SwarmError(ErrorCode.PRECONDITION, f"the credential renewal command for registry {host} failed: {reason}")

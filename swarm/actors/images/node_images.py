@@ -306,7 +306,7 @@ class NodeImages:
         try:
             found = await self._send_leader_request(GetRegistryLogin(get_registry_host(image)))
         except SwarmError as error:
-            log.info("cannot get the registry login for %s from the managers: %s", image, error.text)
+            log.info("cannot get the registry credentials for %s from the managers: %s", image, error.text)
             return None
         if not found.username:
             return None
@@ -336,7 +336,9 @@ class NodeImages:
         """Resolve an image to its digest in its registry, using the cluster's credentials. Raises `SwarmError`."""
         login = await self.login(image)
         if login is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"the cluster has no login for {get_registry_host(image)}")
+            raise SwarmError(
+                ErrorCode.NOT_FOUND, f"the cluster has no credentials for registry {get_registry_host(image)}"
+            )
         found = await self._call_transfer_process(transfer.ResolveDigest(image, login.username, login.password))
         return _unwrap_transfer_result(found).digest
 

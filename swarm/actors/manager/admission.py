@@ -105,7 +105,9 @@ class PeerAdmission(Actor):
         await trio.sleep(LINK_CLOSE_DELAY_S)
         workers = tuple(id for id in node_ids if (node := view.node(id)) is not None and node.role is Role.WORKER)
         if workers:
-            await self._listener.tell(CloseLinks(workers, "this node is a worker now", PeerRole.WORKER.value))
+            await self._listener.tell(
+                CloseLinks(workers, "this node has been demoted to a worker", PeerRole.WORKER.value)
+            )
 
 
 def _extract_permissions(user: User) -> User:

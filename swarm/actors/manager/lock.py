@@ -49,7 +49,10 @@ class DiskLock(Actor):
         self._locked = on_locked
         self._desired: ManagerLock | None = None
         self._applied: ManagerLock | None = None
-        complain = partial(log.error, "could not apply the cluster's current lock to the disk yet: %s")
+        complain = partial(
+            log.error,
+            "could not apply the cluster's autolock setting and unlock key to this manager's disk, will retry: %s",
+        )
         retry = ReconcileRetryPolicy(SwarmError, RETRY_DELAY_S, RETRY_DELAY_S, entropy.uniform)
         self._reconciler = Reconciler(self, self._plan_operation, self._record_outcome, complain, retry)
 

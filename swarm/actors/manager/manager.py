@@ -66,9 +66,9 @@ PENDING_REPLY_CHECK_INTERVAL_S = 0.1
 PENDING_REPLY_CHECKS_MAX = 10
 """The maximum number of times to check for outstanding replies after a leadership transfer."""
 NO_LEADER_HINT = (
-    "swarm status shows which managers are missing: bring them back; if they are permanently lost, run swarm "
-    "stop, then swarm up --force-new-cluster on a surviving manager; if managers are locked, first save the "
-    "key that swarm unlock-key shows there"
+    "run `swarm status` to see which managers are missing, and bring them back. If they are permanently lost, "
+    "run `swarm stop` and then `swarm up --force-new-cluster` on a surviving manager. If autolock is enabled, "
+    "first save the key that `swarm unlock-key` prints on that manager"
 )
 LEADER_START_RETRY_DELAY_S = 1.0
 """Seconds between a new leader's attempts to start the leader scope."""
@@ -184,12 +184,14 @@ async def _diagnose_missing_leader(manager: ManagerContext, handle: ManagerHandl
         if handle.leadership is not None and handle.leadership.leader is None and not handle.leadership.removed:
             file = manager.node.file
             if file.advertise_found and _detect_advertise_address(manager.node, file.listen) != file.advertise:
-                log.warning("this host's address is no longer %s; restarting its manager", file.advertise)
+                log.warning(
+                    "this host's address is no longer %s; restarting the manager with the new address", file.advertise
+                )
                 handle.restart_for_new_address()
                 return
             membership = await _request_raft_join(manager.node, handle, manager.raft_id)
             if membership is not None and membership.raft_id != manager.raft_id:
-                log.warning("this member was removed from Raft; rejoining the managers")
+                log.warning("this manager was removed from the Raft cluster; rejoining as a new member")
                 handle.removed()
                 return
 
@@ -388,8 +390,8 @@ async def _report_abandoned_members(manager: ManagerContext, handle: ManagerHand
         view = await manager.store.ask(ReadBarrier(), timeout_s=STATUS_TIMEOUT_S)
         names = ", ".join(f"{format_node_name(view, NodeId(id))} ({id})" for id in status.given_up)
         handle.note = (
-            f"this manager continues alone with the state in its own log; the logs of {names} could not be "
-            "read, so changes recorded only there are lost. Never start those nodes with their old state: "
+            f"this node is now the only manager and uses the state in its own Raft log; the logs of {names} could "
+            "not be read, so changes recorded only there are lost. Never start those nodes with their old state: "
             "remove them with `swarm node rm`, erase their state directories and join them again"
         )
         log.warning("%s", handle.note)

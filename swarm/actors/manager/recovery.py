@@ -70,7 +70,9 @@ async def _attempt_recovery(
     log.warning(
         "%s; %s",
         status.problem,
-        "continuing with the newest log of all managers" if others else "continuing with the remaining log",
+        "recovering from the most up-to-date Raft log among the managers"
+        if others
+        else "recovering from the entries that remain in this manager's Raft log",
     )
     handle.note = "" if others else status.problem
     await manager.raft.tell(FinishRecovery(found))
@@ -96,8 +98,8 @@ def _describe_blocked_recovery(
     """Describe what the manager is waiting for, and what the operator can do if that never happens."""
     if not other_members:
         return (
-            f"no other manager has the lost writes. To continue without them: {FORCE_NEW_CLUSTER_HINT}. To "
-            "start from a backup: swarm restore"
+            "no other manager has the lost writes. To continue without those writes, run "
+            f"{FORCE_NEW_CLUSTER_HINT}. To start from a backup, run `swarm restore`"
         )
     if blocked.missing:
         names = (
@@ -105,11 +107,11 @@ def _describe_blocked_recovery(
             or "another manager"
         )
         return (
-            f"waiting for {names}, which may have the lost writes. If that manager is permanently lost: "
+            f"waiting for {names}, which may have the lost writes. If that manager is permanently lost, run "
             f"{FORCE_NEW_CLUSTER_HINT}"
         )
     return (
-        f"{blocked.lossy} of {len(status.members)} managers have lost writes, and no remaining manager has all "
-        "of those writes. To continue with the remaining data, run on the manager with the longest log: "
+        f"{blocked.lossy} of {len(status.members)} managers have lost writes, and no remaining manager has all of "
+        "those writes. To continue with the remaining data, go to the manager with the longest log and run "
         f"{FORCE_NEW_CLUSTER_HINT}"
     )

@@ -66,7 +66,7 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
             raise SwarmError(ErrorCode.INVALID, f"the backup cannot be read: {error}") from None
         cluster, now = store.cluster, ports.clock.now()
         if cluster is None:
-            raise SwarmError(ErrorCode.INVALID, "the backup holds no cluster")
+            raise SwarmError(ErrorCode.INVALID, "the backup does not contain a cluster object")
         node_id, raft_id = NodeId(ports.entropy.new()), RaftId(ports.entropy.integer(1, RAFT_ID_MAX))
         advertise = config.advertise or ""
         key = generate_key(ports.entropy.bytes(KEY_RANDOM_BYTES))

@@ -73,12 +73,12 @@ class RoleManager(Actor):
                 async with self._store.stream(STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW) as inlet:
                     await self._follow_store_changes(inlet)
             except SwarmError as error:
-                log.info("roles: restarting the store watch: %s", error.text)
+                log.info("role manager: restarting the store watch: %s", error.text)
                 await trio.sleep(RETRY_DELAY_S)
             except Exception as bug:  # A bug that concerns one node or member must not end this manager's leadership.
                 failures += 1
                 pause_s = compute_backoff_delay_s(RETRY_DELAY_S, BUG_BACKOFF_MAX_S, failures)
-                log.error("roles: internal error, retrying in %g s", pause_s, exc_info=bug)
+                log.error("role manager: internal error, retrying in %g s", pause_s, exc_info=bug)
                 await trio.sleep(pause_s)
 
     async def _follow_store_changes(self, inlet: Inlet[Committed]) -> None:
@@ -90,7 +90,7 @@ class RoleManager(Actor):
                 committed = await inlet.receive()
             if committed is not None:
                 view = committed.view
-            assert view is not None, "the first store view must have arrived"
+            assert view is not None, "the store watch must deliver its initial view before roles are reconciled"
             status = await self._raft.ask(GetRaftStatus(), timeout_s=REQUEST_TIMEOUT_S)
             members = list_known_members(status)
             if committed is None and not again and members == self._members:
@@ -117,7 +117,7 @@ class RoleManager(Actor):
                     await self._store.ask(ProposeChanges(((step,),), term=self._term), timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
                 if error.text != self._last_error:
-                    log.warning("roles: a role change is still pending: %s", error.text)
+                    log.warning("a node promotion or demotion is still pending: %s", error.text)
                 self._last_error = error.text
                 done = False
         return done
@@ -127,8 +127,8 @@ class RoleManager(Actor):
         others = [since for raft_id, since in self._first_seen.items() if raft_id != member.raft_id]
         if others and self._clock.monotonic() < min(others) + NEW_MANAGER_PROPAGATION_DELAY_S:
             text = (
-                f"node {member.node_id} will leave the managers in a few seconds, once all nodes know the "
-                "remaining managers"
+                f"node {member.node_id} will be removed from the Raft cluster in a few seconds, once all nodes "
+                "have learned of the remaining managers"
             )
             raise SwarmError(ErrorCode.UNAVAILABLE, text)
         # The leader does not remove itself. It transfers leadership, and its successor removes it.
@@ -137,7 +137,7 @@ class RoleManager(Actor):
             await self._raft.ask(TransferLeadership(), timeout_s=REQUEST_TIMEOUT_S)
             return
         await self._membership.ask(LeaveRaft(member.raft_id), timeout_s=REQUEST_TIMEOUT_S)
-        log.info("roles: member %x of node %s left Raft: %s", member.raft_id, member.node_id, step.why)
+        log.info("removed member %x (node %s) from the Raft cluster: %s", member.raft_id, member.node_id, step.why)
 
 
 def list_known_members(status: RaftStatusView) -> tuple[RaftMemberSummary, ...]:

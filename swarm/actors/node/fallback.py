@@ -30,7 +30,7 @@ from swarm.wire.routing.links import open_links
 STANDBY_STATE_TEXT = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
 NOT_IN_CLUSTER_ERROR = SwarmError(
     ErrorCode.PRECONDITION,
-    "this machine is in no cluster: create one with `docker swarm init`, or join one with `docker swarm join`",
+    "this host is not part of a cluster: create one with `docker swarm init`, or join one with `docker swarm join`",
 )
 
 

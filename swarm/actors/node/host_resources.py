@@ -50,7 +50,7 @@ class LocalSocket:
         """Wait until the current gateway has stopped accepting connections, either because it released the socket or
         because another gateway took over.
         """
-        assert self._lease is not None, "a gateway must have opened the socket"
+        assert self._lease is not None, "the local socket must be opened before waiting for its release"
         await self._lease.over.wait()
 
 

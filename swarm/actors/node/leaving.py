@@ -79,7 +79,9 @@ class LeaveOperation:
             self.sink.fail(error)
             await self._abort_leave()
             return
-        self.sink.offer(LeaveProgress(f"left the cluster; {self.node.state.root} is erased", done=True))
+        self.sink.offer(
+            LeaveProgress(f"left the cluster; the state directory {self.node.state.root} is being erased", done=True)
+        )
         self.sink.close()
         await trio.lowlevel.checkpoint()
         self.facts.set(end=ExitReason.LEFT)
@@ -165,5 +167,8 @@ class LeaveOperation:
                     },
                 ) from None
             self.sink.offer(
-                LeaveProgress("could not notify a manager; if one still lists this node, run `swarm node rm` there")
+                LeaveProgress(
+                    "could not notify a manager; if this node is still listed in the cluster, run `swarm node rm` on "
+                    "a manager"
+                )
             )

@@ -42,7 +42,7 @@ from swarm.wire.registry import find_declaration_by_tag
 log = logging.getLogger(__name__)
 
 LOCKED_STATE_TEXT = "locked: waiting for the unlock key"
-UNLOCK_HINT = "run swarm unlock and enter the key; swarm unlock-key shows the key on any unlocked manager"
+UNLOCK_HINT = "run `swarm unlock` and enter the key; to print the key, run `swarm unlock-key` on any unlocked manager"
 MANAGER_LOCKED_ERROR = SwarmError(
     ErrorCode.PRECONDITION, "this manager is locked: waiting for the unlock key", {"hint": UNLOCK_HINT, "locked": "yes"}
 )

@@ -68,4 +68,4 @@ async def _send_notice(address: str, notice: ReportManagerLocked, dialler: Anony
         try:
             await link.ref(EXAMINER_ACTOR_NAME).tell(notice)
         finally:
-            link.close("the notice was sent")
+            link.close("finished reporting that this manager is locked")

@@ -263,7 +263,7 @@ class NodeActor(Actor):
         if self._facts.end is not None:
             return "stopping"
         if agent is not None and agent.refused:
-            return f"refused by the managers: {agent.refused}"
+            return f"registration refused by the managers: {agent.refused}"
         if self._facts.role is PeerRole.MANAGER:
             life = self.manager
             if life is None:
@@ -275,7 +275,7 @@ class NodeActor(Actor):
         elif self.manager is not None:
             return "leaving the managers"  # The certificate already says worker, but the manager scope is still open.
         if agent is None or not agent.registered:
-            return agent.waiting if agent is not None and agent.waiting else "waiting for a manager to register with"
+            return agent.waiting if agent is not None and agent.waiting else "waiting to register with a manager"
         return "ready"
 
     # --- stop and leave --------------------------------------------------------------------------------------------

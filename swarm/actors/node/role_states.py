@@ -125,8 +125,8 @@ class RoleStateMachine:
             self._node.state.vault.remove_lock()
         except StateDirError as error:
             log.error(
-                "could not remove the disk lock, so this worker will still ask for the unlock key at its next "
-                "start: %s",
+                "could not remove the unlock key protection from this node's disk, so this worker will still ask "
+                "for the unlock key at its next start: %s",
                 error.text,
             )
 
@@ -191,7 +191,7 @@ class RoleStateMachine:
 
         If the member was not demoted but was left behind by `--force-new-cluster`, it joins the new cluster.
         """
-        log.info("this node has left Raft; erasing its log")
+        log.info("this node has left the Raft cluster; erasing its Raft log")
         await self._erase_raft_state()
         self._front.offer("agent", LeftRaft())
 
@@ -207,7 +207,7 @@ class RoleStateMachine:
                 await self._facts.wait_until(is_role_decided)
                 break
             if await self._front.is_wanted_as_manager():
-                log.info("the managers still list this node as a manager; rejoining them")
+                log.info("the managers still list this node as a manager; rejoining the Raft cluster")
                 break
         self._is_expelled = False
 

@@ -288,7 +288,9 @@ def _build_member_view(member: Member, status: RaftStatus, local_member: RaftPee
     if is_reachable and progress is not None and not progress.active:
         is_reachable, problem = False, "the member is connected but not responding"
     elif progress is not None and progress.differs_at:
-        problem = f"the member has committed entries that the leader does not have, from entry {progress.differs_at} on"
+        problem = (
+            f"the member has committed entries that the leader does not have, starting at index {progress.differs_at}"
+        )
     return MemberView(
         raft_id=raft_id,
         node_id=NodeId(member.node_id),

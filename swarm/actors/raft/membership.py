@@ -118,7 +118,7 @@ class MembershipActor(Actor):
                 await self._remove_member(view, existing, force=False)
             member = RaftPeer(self._generate_raft_id(view), node_id, address)
             await self._commit_change(MembershipAction.ADD_LEARNER, member)
-            log.info("node %s at %s joins as member %x", node_id, address, member.raft_id)
+            log.info("node %s at %s is joining the Raft cluster as member %x", node_id, address, member.raft_id)
             return await self._build_join_reply(member.raft_id)
 
     async def _update_address(self, member: MemberView, address: str, node_id: NodeId) -> None:
@@ -218,9 +218,9 @@ class MembershipActor(Actor):
             return None
         return SwarmError(
             ErrorCode.PRECONDITION,
-            f"{after.voters} managers, {after.reachable} reachable: removing {name} would leave {after.left} of "
-            f"{after.voters - 1}, and {after.needed} {'is' if after.needed == 1 else 'are'} needed for a quorum; first bring "
-            "a manager back or promote another node",
+            f"{after.reachable} of {after.voters} managers are reachable: removing {name} would leave "
+            f"{after.left} of {after.voters - 1} reachable, but a quorum requires {after.needed}; first bring a "
+            "manager back or promote another node",
         )
 
     # --- calls to the Raft member ----------------------------------------------------------------------------------

@@ -120,7 +120,7 @@ async def _force_new_cluster_from_log(
         raise SwarmError(
             ErrorCode.PRECONDITION,
             "this manager had not finished joining, so its log is too incomplete to start a new cluster from",
-            {"hint": "force the new cluster on another surviving manager, or restore a backup"},
+            {"hint": "run `swarm up --force-new-cluster` on another surviving manager, or restore a backup"},
         )
     forced = force_new_cluster(recovered.hard_state, recovered.snapshot, recovered.entries, to_core_member(start.me))
     last = recovered.entries[-1] if recovered.entries else recovered.snapshot
@@ -131,7 +131,7 @@ async def _force_new_cluster_from_log(
         await disk.clear_gap()
     given_up = tuple(member.node_id for member in lost)
     log.warning(
-        "this manager continues as the only member; managers whose logs could not be read: %s",
+        "this manager is now the only member of the Raft cluster; managers whose logs could not be read: %s",
         ", ".join(given_up) or "none",
     )
     return InitialRaftState(

@@ -68,20 +68,21 @@ def has_leader(view: NodeStatusView) -> bool:
 
 
 def _check_manager_permits_force(view: NodeStatusView, address: str, last_term: Term, last_index: Index) -> None:
-    who = f"{view.hostname} at {address}"
+    other_manager = f"{view.hostname} at {address}"
     if has_leader(view):
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            f"{who} has a leader: the cluster is still working, and this would create a second cluster",
+            f"{other_manager} has a leader: the cluster is still working, and --force-new-cluster would create a "
+            "second cluster",
             {"hint": "start this manager without --force-new-cluster"},
         )
     if (view.last_term, view.last_index) > (last_term, last_index):
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            f"{who} holds a newer log than this manager: that log ends at entry {view.last_index} of term {view.last_term}, "
-            f"and this manager's ends at entry {last_index} of term {last_term}",
+            f"{other_manager} holds a newer log than this manager: that log ends at entry {view.last_index} of "
+            f"term {view.last_term}, and this manager's ends at entry {last_index} of term {last_term}",
             {
-                "hint": f"force the new cluster on {view.hostname}; or, to discard the changes that only that manager "
-                "has, stop it first"
+                "hint": f"run `swarm up --force-new-cluster` on {view.hostname} instead; or, to discard the newer "
+                f"changes, stop {view.hostname} first"
             },
         )

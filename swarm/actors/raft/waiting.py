@@ -136,8 +136,8 @@ def make_outcome_unknown_error() -> SwarmError:
     """Return the error for a proposal that may or may not have been committed when leadership was lost."""
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        "leadership was lost before the change was committed; the change may still take effect: check before "
-        "repeating it",
+        "leadership was lost before the change was committed; the change may still take effect: check whether it "
+        "was applied before retrying",
     )
 
 
@@ -163,7 +163,7 @@ def to_swarm_error(error: RaftError, leader_address: str) -> SwarmError:
         details = {"leader": leader_address} if leader_address else {}
         return SwarmError(ErrorCode.NOT_LEADER, f"this manager is not the leader: {text}", details)
     if isinstance(error, StaleTerm):
-        return SwarmError(ErrorCode.NOT_LEADER, f"rejected because the term has changed: {text}")
+        return SwarmError(ErrorCode.NOT_LEADER, f"the request was rejected because the Raft term has changed: {text}")
     if isinstance(error, EntryTooLarge):
         return SwarmError(ErrorCode.INVALID, f"{text}; split the change")
     if isinstance(error, ChangePending | ChangeRefused | NoTransferTarget):

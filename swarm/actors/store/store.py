@@ -289,7 +289,7 @@ class StoreActor(Actor):
         self._applied = message.index
         self._proposals.fail_all(_make_state_replaced_error)
         for sink in self._watchers:
-            sink.fail(SwarmError(ErrorCode.OVERRUN, "the state was replaced by a snapshot; watch again"))
+            sink.fail(SwarmError(ErrorCode.OVERRUN, "the store was replaced by a Raft snapshot; restart the watch"))
         self._watchers.clear()
         self._send_compaction_settings()
         self._complete_reads()
@@ -322,7 +322,9 @@ class StoreActor(Actor):
         for sink in slow:
             del self._watchers[sink]
             sink.fail(
-                SwarmError(ErrorCode.OVERRUN, "this watcher is too slow to keep up with committed changes; watch again")
+                SwarmError(
+                    ErrorCode.OVERRUN, "this watcher is too slow to keep up with committed changes; restart the watch"
+                )
             )
 
     def _send_compaction_settings(self) -> None:
@@ -395,5 +397,6 @@ class StoreActor(Actor):
 def _make_state_replaced_error() -> SwarmError:
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        "a snapshot replaced the state before the change was applied here; check whether it took effect before repeating it",
+        "a Raft snapshot replaced this manager's state before the change was applied; check whether the change "
+        "took effect before retrying",
     )

@@ -306,8 +306,8 @@ class TunnelActor(Actor):
         if unresponsive_hosts - self._logged_unresponsive_hosts:
             hosts, ports = ", ".join(sorted(unresponsive_hosts)), " and ".join(map(str, TUNNEL_PORTS))
             log.info(
-                "packets to %s are not encrypted: no reply inside the tunnel; the nodes are down, or a "
-                "firewall blocks UDP ports %s or drops traffic arriving on %s",
+                "packets to %s are not encrypted because tunnel probes got no reply; either those nodes are "
+                "down, or a firewall blocks UDP ports %s or drops traffic arriving on %s",
                 hosts,
                 ports,
                 " and ".join(TUNNEL_DEVICES),

@@ -116,7 +116,7 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
             raise SwarmError(ErrorCode.UNAVAILABLE, "this manager has no record of the CSI call yet")
         left_s = self._issued_at[ticket] + CALL_START_WINDOW_S - now
         if left_s <= 0:
-            raise SwarmError(ErrorCode.PRECONDITION, "the time to start this call has expired")
+            raise SwarmError(ErrorCode.PRECONDITION, "the deadline for starting this CSI call has passed")
         return left_s
 
     @handles(api.ReportCsiResult)

@@ -190,7 +190,7 @@ class NodeDirectories:
                     await self.apply(promotion)
         except SwarmError as error:
             raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
-        raise NotAdmitted(f"waiting for volume {', '.join(volumes)} to become the primary on this node")
+        raise NotAdmitted(f"waiting for this node to become the primary node of volume {', '.join(volumes)}")
 
     async def _request_admission(
         self, workload: Workload, volumes: tuple[str, ...], *, is_starting: bool

@@ -67,7 +67,9 @@ def build_requests_by_node(view: StoreView) -> dict[NodeId, api.VolumeRequests]:
 
 def build_promotion_request(name: str, primary: VolumePrimary) -> api.PromotionRequest:
     """Return the request for a primary's pending promotion."""
-    assert primary.generation is not None and primary.promotion is not None, "only a pending promotion can be requested"
+    assert primary.generation is not None and primary.promotion is not None, (
+        "a promotion request requires a volume primary with a generation and a pending promotion"
+    )
     return api.PromotionRequest(name, primary.generation, evolve(primary.promotion, error=""))
 
 

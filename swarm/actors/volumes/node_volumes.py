@@ -172,7 +172,9 @@ class NodeVolumes:
         """Retry a marker request until it has succeeded and the leader has been notified. A deletion is attempted only
         once.
         """
-        assert self._directories is not None, "a marker request requires a node that manages its volume directories"
+        assert self._directories is not None, (
+            "cannot update a volume's marker: this node does not manage volume directories"
+        )
         failures, error = 0, ""
         while True:
             if not (error and isinstance(task, DirectoryDeletionRequest)):

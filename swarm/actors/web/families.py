@@ -190,10 +190,19 @@ def collect_usage_metrics(view: StoreView, usages: UsageTracker) -> Iterator[Met
             cpus[service.spec.name] += known.usage.cpus  # type: ignore[assignment]  # a Counter adds any numbers
             memory[service.spec.name] += known.usage.memory_bytes
     yield make_family_by_label(
-        GAUGE, "swarm_service_cpu_cores", "CPU cores used by a measured service.", "service", cpus.items()
+        GAUGE,
+        "swarm_service_cpu_cores",
+        "CPU cores used by each service whose resource usage is being collected.",
+        "service",
+        cpus.items(),
     )
     yield make_family_by_label(
-        GAUGE, "swarm_service_memory_bytes", "Memory used by a measured service.", "service", memory.items(), BYTES_UNIT
+        GAUGE,
+        "swarm_service_memory_bytes",
+        "Memory used by each service whose resource usage is being collected.",
+        "service",
+        memory.items(),
+        BYTES_UNIT,
     )
 
 
@@ -377,7 +386,7 @@ def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFami
     yield make_family_by_label(
         GAUGE,
         "swarm_volume_blocked",
-        "1 for each volume that tasks may not start using because its data is missing, stale or unconfirmed.",
+        "Set to 1 for each volume that blocks new tasks because its data is missing, stale or unconfirmed.",
         "volume",
         ((name, 1) for name, _ in blocked),
     )

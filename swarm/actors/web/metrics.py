@@ -159,7 +159,7 @@ class MetricsCollector(Actor):
             try:
                 await self._count_tasks_and_watch_store(manager)
             except (SwarmError, trio.EndOfChannel) as error:  # the watch fell behind, or the manager is stopping
-                log.debug("restarting the task count: %s", error)
+                log.debug("the store watch for task metrics ended; recounting the tasks: %s", error)
                 await trio.sleep(RETRY_DELAY_S)
         self._stop_counting()
 

@@ -156,7 +156,7 @@ async def test_an_engine_that_never_answers_is_logged_once(autojump_clock: Any, 
     bench.dispatcher.first = (bench.assignments(full=True),)
     async with bench.agent():
         await trio.sleep(600)
-    assert caplog.text.count("cannot list its tasks: the engine does not answer") == 1
+    assert caplog.text.count("cannot list tasks to check for leftovers (process): the engine does not answer") == 1
 
 
 async def test_session_changes_are_forwarded_to_the_node_and_the_finder(autojump_clock: Any) -> None:

@@ -334,5 +334,5 @@ async def test_node_offline_for_months_renews_its_expired_certificate(autojump_c
         world.dialler.unreachable = True
         with pytest.raises(SwarmError, match=r"no manager could renew it.*connection refused"):
             await renew_expired(world.state, (ADDRESS,), dialler=world.dialler, clock=world.clock)
-        with pytest.raises(SwarmError, match="no manager's address is known"):
+        with pytest.raises(SwarmError, match="no manager addresses are known"):
             await renew_expired(world.state, (), dialler=world.dialler, clock=world.clock)

@@ -53,7 +53,7 @@ def test_refusal_by_the_managers_takes_precedence_in_the_node_state() -> None:
     node, text = make_node_actor(PeerRole.MANAGER), "this node was removed from the cluster"
     node.manager = ManagerHandle(context=cast("Any", object()))
     agent = AgentStatus(registered=False, waiting="no leader is known here", refused=text)
-    assert node._describe_state(agent) == f"refused by the managers: {text}"
+    assert node._describe_state(agent) == f"registration refused by the managers: {text}"
 
 
 def test_leaderless_manager_reports_why_it_cannot_reach_its_peers() -> None:

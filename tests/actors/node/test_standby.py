@@ -169,7 +169,7 @@ def test_swarm_stop_stops_a_standby_daemon() -> None:
         async with trio.open_nursery() as nursery:
             await _start_standby_daemon(world, "m1", nursery, stop)
             assert "docker swarm init" in (await world.ask("m1", GetNodeStatus(), to="node")).state
-            with pytest.raises(SwarmError, match="in no cluster"):
+            with pytest.raises(SwarmError, match="not part of a cluster"):
                 await world.ask("m1", ListServices())
             await world.ask("m1", StopNode(), to="node")
         assert stop.is_set()

@@ -242,7 +242,9 @@ async def test_removal_that_would_lose_quorum_is_refused_with_the_counts(
     with pytest.raises(SwarmError) as caught:
         await membership.ask(LeaveRaft(live.raft_id), timeout_s=10)
     assert caught.value.code is ErrorCode.PRECONDITION
-    arithmetic = f"3 managers, 2 reachable: removing m{live.number} would leave 1 of 2, and 2 are needed"
+    arithmetic = (
+        f"2 of 3 managers are reachable: removing m{live.number} would leave 1 of 2 reachable, but a quorum requires 2"
+    )
     assert caught.value.text.startswith(arithmetic)
     with pytest.raises(SwarmError, match="would leave 1 of 2"):
         await membership.ask(CheckDemotion(NodeId(live.name)), timeout_s=10)
@@ -262,7 +264,9 @@ async def test_a_manager_that_fell_silent_does_not_count_for_the_quorum(
     silent, live = [node for node in board.nodes.values() if node is not leader]
     board.mute.add(silent.number)
     await trio.sleep(3.0)
-    with pytest.raises(SwarmError, match=r"3 managers, 2 reachable: .* would leave 1 of 2, and 2 are needed"):
+    with pytest.raises(
+        SwarmError, match=r"2 of 3 managers are reachable: .* would leave 1 of 2 reachable, but a quorum requires 2"
+    ):
         await leader.actors["membership"].ask(LeaveRaft(live.raft_id), timeout_s=10)
     seen = {member.node_id: member for member in (await leader.status()).members}
     assert seen[live.name].reachable and not seen[live.name].problem

@@ -132,7 +132,7 @@ def test_overlapping_stacks_cause_a_warning():
     assert warn("shop_blog") == [
         "stack shop_blog is part of stack shop of anna, whose deployers may change both stacks"
     ]
-    assert warn("blog") == ["stack blog includes stack blog_old, so bob may also change that stack"]
+    assert warn("blog") == ["stack blog includes stack blog_old, so bob may also change stack blog_old"]
     assert warn("shop") == warn("shopping") == []
 
 

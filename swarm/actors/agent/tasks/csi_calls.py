@@ -55,13 +55,13 @@ async def _query_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
     if not node["node_id"]:
         raise CsiCallError("INTERNAL", "the plugin returned no node ID")
     segments = node.get("accessible_topology", {}).get("segments", {})
-    for what, text, most in (
+    for field_name, text, size_max in (
         ("node ID", node["node_id"], NODE_ID_BYTES_MAX),
         ("topology", "".join([*segments, *segments.values()]), TOPOLOGY_BYTES_MAX),
     ):
-        if (size := len(text.encode())) > most:
+        if (size := len(text.encode())) > size_max:
             raise CsiCallError(
-                "RESOURCE_EXHAUSTED", f"the plugin's {what} is {size} bytes long, but the limit is {most}"
+                "RESOURCE_EXHAUSTED", f"the plugin's {field_name} is {size} bytes long, but the limit is {size_max}"
             )
     has_controller = CONTROLLER in await _query_capabilities(plugins, name, "Identity/GetPluginCapabilities")
     can: Collection[int] = ()
@@ -117,8 +117,8 @@ async def unmount(plugins: CsiPlugins, paths: CsiMountPaths) -> None:
     await _call_ignoring_not_found(plugins, paths, "Node/NodeUnpublishVolume", target_path=paths.data)
     if STAGES in await _query_capabilities(plugins, paths.driver, "Node/NodeGetCapabilities"):
         await _call_ignoring_not_found(plugins, paths, "Node/NodeUnstageVolume", staging_target_path=paths.stage)
-    if left := {paths.stage, paths.data} & set(plugins.list_mount_points()):
-        raise CsiCallError("INTERNAL", f"the plugin left {', '.join(sorted(left))} mounted")
+    if still_mounted := {paths.stage, paths.data} & set(plugins.list_mount_points()):
+        raise CsiCallError("INTERNAL", f"the plugin did not unmount {', '.join(sorted(still_mounted))}")
     plugins.remove_directories(paths)
     log.info("unmounted volume %s of CSI plugin %s", paths.handle, paths.driver)
 

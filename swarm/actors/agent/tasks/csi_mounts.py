@@ -213,7 +213,9 @@ class CsiMounter:
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
         except SwarmError as error:
-            raise TemporaryError(f"volume {name} is waiting for a manager: {error.text}") from None
+            raise TemporaryError(
+                f"waiting for a manager to confirm that volume {name} is attached: {error.text}"
+            ) from None
         # Look the volume up again, since new instructions may have arrived during the request.
         found = self._find_attachment(use)
         if text or found is None:

@@ -78,7 +78,8 @@ class StrayReaper:
                 for stray in await self._filter_by_removed_node(await executor.strays()):
                     if stray.is_forsaken:
                         log.warning(
-                            "stopping %s: its node %s was removed, and that node's state directory no longer exists",
+                            "stopping task %s: it was started by node %s, which was removed from the cluster and "
+                            "whose state directory no longer exists",
                             stray.name,
                             stray.node_id,
                         )
@@ -86,7 +87,9 @@ class StrayReaper:
                     else:
                         spared.append(stray)
             except ExecutorError as error:
-                log.info("%s cannot list or stop tasks that other nodes left behind: %s", executor.kind, error)
+                log.info(
+                    "the %s executor cannot list or stop tasks that other nodes left behind: %s", executor.kind, error
+                )
         self._report_spared_tasks(spared)
 
     async def _filter_by_removed_node(self, strays: tuple[StrayTask, ...]) -> list[StrayTask]:
@@ -104,9 +107,10 @@ class StrayReaper:
             ", ..." if len(spared_tasks) > LISTED_NAMES_MAX else ""
         )
         note = spared_tasks and (
-            f"{len(spared_tasks)} {'task' if len(spared_tasks) == 1 else 'tasks'} of a removed node left running here in "
-            f"case that node returns: {names}. If the node is gone for good, stop a container with `docker rm "
-            "-f NAME` or a process with `kill`"
+            f"{len(spared_tasks)} {'task' if len(spared_tasks) == 1 else 'tasks'} of a removed node "
+            f"{'is' if len(spared_tasks) == 1 else 'are'} kept running on this host in case that node returns: "
+            f"{names}. If the node is gone for good, stop a container with `docker rm -f NAME` or a process with "
+            "`kill`"
         )
         if note and note != self.note:
             log.warning("%s", note)
@@ -122,7 +126,7 @@ async def list_tasks_with_resources(keeper: Executor | TaskFileManager) -> froze
         except ExecutorError as error:
             if reported != str(error):  # Log each error once, or a host without an engine would repeat it forever.
                 reported = str(error)
-                log.info("%s cannot list its tasks: %s", keeper.kind, reported)
+                log.info("cannot list tasks to check for leftovers (%s): %s", keeper.kind, reported)
             await trio.sleep(RUNTIME_RETRY_DELAY_S)
 
 

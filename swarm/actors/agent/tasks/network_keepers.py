@@ -194,7 +194,7 @@ class NetworkKeeper:
         except SwarmError as error:
             if error.code is ErrorCode.PRECONDITION:
                 raise ExecutorError(error.text) from None
-            waiting = last_error or f"waiting for {', '.join(names)}: this node is being connected"
+            waiting = last_error or f"waiting for this node to connect to network {', '.join(names)}"
             raise TemporaryError(waiting if error.code is ErrorCode.TIMEOUT else error.text) from None
         return evolve(workload, networks=places)
 

@@ -162,8 +162,9 @@ class TaskActor(Actor):
     async def _initialize(self) -> None:
         """Create the controller and take the first step."""
         if self._crashes >= SUPERVISOR_CRASHES_MAX:
-            often = f"the task's executor failed {self._crashes} times"
-            self._fatal_error = f"{often} because of a bug; see the log of this node"
+            self._fatal_error = (
+                f"the task's executor failed {self._crashes} times because of a bug; see the log of this node"
+            )
         else:
             try:
                 self._operations.create_controller()
@@ -252,7 +253,7 @@ class TaskActor(Actor):
         if self._fatal_error and not self.status.state.is_terminal:
             return TaskStep(TaskOperation.END)
         while (step := choose_next_step(self.status.state, self.desired)).operation is TaskOperation.MOVE:
-            assert step.to is not None, "a status-only step must have a target state"
+            assert step.to is not None, "a step that only changes the task's status must have a target state"
             self.status = advance_status(self.status, step.to, self._ports.clock.now())
         return step
 

@@ -119,8 +119,10 @@ def check_trial_certificate(
     moved = Credentials(trial.certificate_pem + cross_certificate, trial.key_pem, both)
     done = evolve(moved, root_pem=trial.root_pem)
     for one, other in ((local_credentials, moved), (evolve(local_credentials, root_pem=both), moved), (done, done)):
-        if why := find_handshake_error(one, other):
-            raise roots.make_unusable_root_error(f"nodes would reject the certificates signed by this CA: {why}")
+        if handshake_error := find_handshake_error(one, other):
+            raise roots.make_unusable_root_error(
+                f"nodes would reject the certificates signed by this CA: {handshake_error}"
+            )
 
 
 async def stream_root_rotation(store: Ref, clock: Clock, sink: Sink[api.RootView]) -> None:

@@ -38,9 +38,12 @@ def create_token(
         raise SwarmError(ErrorCode.INVALID, "--expires must be between 10 seconds and 365 days")
     if request.uses is not None and not 1 <= request.uses <= TOKEN_USES_MAX:
         raise SwarmError(ErrorCode.INVALID, f"--uses must be between 1 and {TOKEN_USES_MAX}")
-    present = list_valid_tokens(cluster.limited_tokens, now)
-    if len(present) >= TOKENS_MAX:
-        text = f"the cluster already has {len(present)} limited join tokens, which is the maximum"
+    valid_tokens = list_valid_tokens(cluster.limited_tokens, now)
+    if len(valid_tokens) >= TOKENS_MAX:
+        text = (
+            f"the cluster already has {len(valid_tokens)} limited join tokens (created with --expires or --uses), which is "
+            "the maximum"
+        )
         raise SwarmError(
             ErrorCode.PRECONDITION,
             text,
@@ -51,7 +54,7 @@ def create_token(
     token = LimitedToken(
         entropy.new(), request.role, hash_token_secret(parse_token(text)), expires_at, request.uses, created_at=now
     )
-    return (Update(evolve(cluster, limited_tokens=(*present, token))),), _build_token_view(token), text
+    return (Update(evolve(cluster, limited_tokens=(*valid_tokens, token))),), _build_token_view(token), text
 
 
 def remove_tokens(
@@ -72,12 +75,12 @@ def list_token_views(view: StoreView, now: Instant) -> tuple[LimitedTokenView, .
 
 
 def _find_token(tokens: tuple[LimitedToken, ...], id: str) -> LimitedToken:
-    found = [token for token in tokens if id and token.id.startswith(id)]
-    if len(found) == 1:
-        return found[0]
-    if found:
+    matches = [token for token in tokens if id and token.id.startswith(id)]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
         raise SwarmError(
-            ErrorCode.INVALID, f"ID prefix {quote_input(id)} matches {len(found)} tokens: use a longer prefix"
+            ErrorCode.INVALID, f"ID prefix {quote_input(id)} matches {len(matches)} tokens: use a longer prefix"
         )
     text = f"there is no join token {quote_input(id)}; it may have expired"
     raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "run `swarm token ls` to list the remaining tokens"})

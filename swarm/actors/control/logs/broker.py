@@ -250,13 +250,14 @@ class _NodeLogReader:
             )
             await _send_log_item(self.sink, LogItem(note=text))
             return
-        why = await self._forward_task_logs(self.names, self._build_options())
+        problem = await self._forward_task_logs(self.names, self._build_options())
         self.source.mark_live()
-        if not why:
+        if not problem:
             return
         follows = self.request.follow
         await _send_log_item(
-            self.sink, LogItem(note=f"{why}; the log resumes when the node reconnects" if follows else why)
+            self.sink,
+            LogItem(note=f"{problem}; log streaming will resume when the node reconnects" if follows else problem),
         )
         if follows:
             async with trio.open_nursery() as nursery:
@@ -356,25 +357,29 @@ async def _send_log_item(sink: Sink[LogItem], item: LogItem) -> None:
 
 
 def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
-    who = request.who
+    name_or_id = request.who
     if request.is_stack:
-        target = _LogTarget(None, None, who)
+        target = _LogTarget(None, None, name_or_id)
         if target.is_finished(view):
             raise SwarmError(
-                ErrorCode.NOT_FOUND, f"there is no stack {who!r}", {"hint": "run `swarm stack ls` to list the stacks"}
+                ErrorCode.NOT_FOUND,
+                f"there is no stack {name_or_id!r}",
+                {"hint": "run `swarm stack ls` to list the stacks"},
             )
         return target
     try:
-        return _LogTarget(find_service(view, who).id, None)
+        return _LogTarget(find_service(view, name_or_id).id, None)
     except SwarmError as not_a_service:
         if not_a_service.code is not ErrorCode.NOT_FOUND:
             raise
     try:
-        return _LogTarget(None, find_task(view, who).id)
+        return _LogTarget(None, find_task(view, name_or_id).id)
     except SwarmError as not_a_task:
         if not_a_task.code is not ErrorCode.NOT_FOUND:
             raise
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no service or task {who!r}", not_a_task.details) from None
+        raise SwarmError(
+            ErrorCode.NOT_FOUND, f"there is no service or task {name_or_id!r}", not_a_task.details
+        ) from None
 
 
 def _format_task_names(names: dict[TaskId, str]) -> str:

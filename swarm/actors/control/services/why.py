@@ -84,12 +84,12 @@ def _explain_missing_tasks(view: StoreView, service: Service, nodes_with_task: s
     qualifying.
     """
     verdicts = explain_spec_placement(view, service.spec, service.id).nodes
-    absent = [verdict for verdict in verdicts if verdict.node_id not in nodes_with_task]
-    for verdict in absent[:NODE_LINES_MAX]:
+    nodes_without_task = [verdict for verdict in verdicts if verdict.node_id not in nodes_with_task]
+    for verdict in nodes_without_task[:NODE_LINES_MAX]:
         why = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "a task is about to be scheduled"
         yield f"no task on {verdict.hostname}: {why}"
-    if len(absent) > NODE_LINES_MAX:
-        yield f"no task on {len(absent) - NODE_LINES_MAX} more nodes"
+    if len(nodes_without_task) > NODE_LINES_MAX:
+        yield f"{len(nodes_without_task) - NODE_LINES_MAX} more nodes have no task of this service"
 
 
 def _describe_unreachable_node(view: StoreView, task: Task) -> str:
@@ -100,12 +100,12 @@ def _describe_unreachable_node(view: StoreView, task: Task) -> str:
     if node is None or node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
         return ""
     spec = view.spec_of(task)
-    replaced = (
+    replacement_note = (
         ""
         if spec is None or isinstance(spec.mode, Global | GlobalJob)
         else ", and the task will be replaced if the node does not return (--replace-after)"
     )
-    return f"the task's node is {node.status.state.name.lower()}: the task's current state is unknown{replaced}"
+    return f"the task's node is {node.status.state.name.lower()}: the task's current state is unknown{replacement_note}"
 
 
 def _explain_slot(
@@ -164,6 +164,6 @@ def add_scaling_notes(
     steps = list_scale_steps(view, service.id)[:SCALING_DECISIONS_SHOWN_MAX]
     if rules is None:
         return evolve(explanation, scaled=steps)
-    now = usages.verdicts.get(service.id, "no metrics have been collected yet")
-    note = f"scales between {rules.replicas_min} and {rules.replicas_max} replicas: {now}"
+    latest_decision = usages.verdicts.get(service.id, "no metrics have been collected yet")
+    note = f"the service autoscales between {rules.replicas_min} and {rules.replicas_max} replicas: {latest_decision}"
     return evolve(explanation, notes=(*explanation.notes, note), scaled=steps)

@@ -136,8 +136,11 @@ class StableConvergenceFilter:
         left_s = self._stable_period_s - max(now_s - self._since, steady_s)
         if left_s <= 0:
             return progress
-        stay = "it stays" if progress.desired == 1 else "they stay"
-        text = f"{progress.running} of {progress.desired} running; checking for {math.ceil(left_s)} s that {stay} up"
+        tasks_are = "the task is" if progress.desired == 1 else "the tasks are"
+        text = (
+            f"{progress.running} of {progress.desired} running; waiting {math.ceil(left_s)} s to verify that "
+            f"{tasks_are} stable"
+        )
         return evolve(progress, converged=False, text=text)
 
 
@@ -209,7 +212,7 @@ async def stream_progress(
                 # Skip batches that the last check already saw, or that cannot affect the result.
                 if not first and (committed.index <= seen or not any(is_relevant(event) for event in committed.events)):
                     continue
-            assert view is not None, "the first store item must arrive before any recheck deadline is set"
+            assert view is not None, "the store watch must deliver its initial view before progress is checked"
             began, seen = clock.monotonic(), view.version
             facts = await describe(view)
             if facts != shown:

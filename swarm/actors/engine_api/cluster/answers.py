@@ -139,7 +139,8 @@ def wrap_json_handler(handler: Callable[[HttpRequest, Any], Awaitable[HandlerRes
             )
         if has_too_many_values(body):
             return HttpRejection(
-                400, f"the request body is too large: it has more than {JSON_SEPARATORS_MAX} commas and brackets"
+                400,
+                f"the request body contains too many JSON values (more than {JSON_SEPARATORS_MAX} commas and brackets)",
             )
         try:
             value = json.loads(body) if body else {}
@@ -170,7 +171,8 @@ def parse_version_parameter(request: HttpRequest, noun: str) -> Version:
     text = request.get_query_value("version")
     if not text.isdecimal() or len(text) > VERSION_DIGITS_MAX:
         raise SwarmError(
-            ErrorCode.INVALID, f"invalid {noun} version '{truncate_input(text)}': send the Version.Index that you read"
+            ErrorCode.INVALID,
+            f"invalid {noun} version '{truncate_input(text)}': must be the Version.Index from inspecting the {noun}",
         )
     return Version(int(text))
 

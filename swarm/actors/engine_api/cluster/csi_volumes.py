@@ -32,11 +32,13 @@ class CsiVolumeHandlers(ClusterHandlers):
         """Return the CSI volume that the request specifies by name or by full ID (the volume's `number` field). Raise
         NOT_FOUND if there is no such volume.
         """
-        who = request.parameters["name"]
+        name_or_id = request.parameters["name"]
         volumes = (await self._cluster.view()).volumes.of_drivers
-        found = volumes.get_by_name(who) or next((one for one in volumes.all() if one.number == who), None)
+        found = volumes.get_by_name(name_or_id) or next(
+            (one for one in volumes.all() if one.number == name_or_id), None
+        )
         if found is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"get {truncate_input(who)}: no such volume")
+            raise SwarmError(ErrorCode.NOT_FOUND, f"get {truncate_input(name_or_id)}: no such volume")
         return found
 
     async def list_volumes(self, request: HttpRequest) -> HandlerResult:
@@ -74,7 +76,7 @@ class CsiVolumeHandlers(ClusterHandlers):
         """Change a CSI volume's availability, which is the only setting that `docker volume update` changes."""
         volume = await self._find_volume(request)
         if parse_version_parameter(request, "volume") != volume.version:
-            raise SwarmError(ErrorCode.OUT_OF_DATE, f"volume {volume.id} was changed in the meantime")
+            raise SwarmError(ErrorCode.OUT_OF_DATE, f"volume {volume.id} has been modified since the specified version")
         availability = parse_volume_availability(JsonField(body).fields()["Spec"].fields()["Availability"])
         await self._cluster.ask(UpdateCsiVolume(volume.id, availability))
         return Response()

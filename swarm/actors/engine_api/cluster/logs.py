@@ -125,7 +125,9 @@ def _parse_tail(request: HttpRequest) -> int | None:
     if text in ("", "all") or text.startswith("-"):
         return None
     if not text.isdecimal() or len(text) > 18:
-        raise SwarmError(ErrorCode.INVALID, f"invalid tail {truncate_input(text)}: must be a number or all")
+        raise SwarmError(
+            ErrorCode.INVALID, f"invalid value for tail: {truncate_input(text)} is neither a number nor 'all'"
+        )
     return int(text)
 
 

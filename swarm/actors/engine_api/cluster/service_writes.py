@@ -112,7 +112,7 @@ class ServiceWriteHandlers(ClusterHandlers):
         )
         if isinstance(view, VisibleView) and not _can_leader_restore_hidden_fields(stored):
             former = stored.service(service.id)
-            assert former is not None, "the service must exist in the unfiltered view"
+            assert former is not None, "the service must exist in the store, since it is visible to the user"
             history = [revision.spec for revision in stored.revisions_of(service.id)]
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
         written = await self._cluster.ask(UpdateService(service.id, service.version, spec))
@@ -143,7 +143,9 @@ def _check_version(index: ObjectIndex, service: Service, version: Version) -> No
     """
     revision = index.view.revision(service.id, service.revision)
     if revision is None or not revision.version <= version <= service.version:
-        raise SwarmError(ErrorCode.OUT_OF_DATE, f"service {service.spec.name} was changed in the meantime")
+        raise SwarmError(
+            ErrorCode.OUT_OF_DATE, f"service {service.spec.name} has been modified since the specified version"
+        )
 
 
 def _derive_name_from_image(spec: ServiceSpec) -> str:

@@ -270,7 +270,9 @@ class _FileWriteHandlers(ClusterHandlers):
         """
         file = (await self._load_index()).find_file(self._kind, request.parameters["id"])
         if parse_version_parameter(request, self._kind.value) != file.version:
-            raise SwarmError(ErrorCode.OUT_OF_DATE, f"{self._kind} {file.name} was changed in the meantime")
+            raise SwarmError(
+                ErrorCode.OUT_OF_DATE, f"{self._kind} {file.name} has been modified since the specified version"
+            )
         sent = parse_file_spec(body)
         if sent.name != file.name:
             return HttpRejection(400, f"only updates to Labels are allowed: {self._kind} {file.name} cannot be renamed")

@@ -149,7 +149,7 @@ def authorize_route(user: User, method: str, path: str) -> RouteRule | None:
     """
     if path in LOCAL_ONLY_PATHS:
         raise SwarmError(
-            ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": "run the command on that host, as a local user"}
+            ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": "log in to the node's host and run the command there"}
         )
     require_role(user, get_required_role(method, path), f"{method} {path} of Docker's API")
     return None if user.access is UserRole.ADMIN else find_route_rule(method, path)

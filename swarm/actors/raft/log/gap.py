@@ -46,10 +46,10 @@ class RaftLogGapTracker:
             return LOG_GAP_MESSAGES[self.kind] + (ends if self._last_acknowledged > self._raft.last_index else "")
         if self._raft.differs_at:
             return (
-                "this manager has committed entries that the leader does not have, from entry "
-                f"{self._raft.differs_at} on. Other managers have lost writes or continued without this "
-                "manager, so the entries are kept. To discard them, remove this node with `swarm node rm "
-                "--force`, erase its state directory and join it again"
+                "this manager has committed entries that the leader does not have, starting at index "
+                f"{self._raft.differs_at}. Other managers have lost writes or continued without this manager, so "
+                "the entries are kept. To discard them, remove this node with `swarm node rm --force`, erase its "
+                "state directory and join it again"
             )
         return ""
 

@@ -319,7 +319,7 @@ async def test_follower_resumes_after_the_last_line_when_a_node_restarts(
                     if found and found[-1] == "new":
                         break
         assert found == expected
-        assert "is stopping or is no longer the leader; the log resumes when the node reconnects" in notes[0]
+        assert "is stopping or is no longer the leader; log streaming will resume when the node reconnects" in notes[0]
         assert agent.asked[1].options.tail is None
 
 

@@ -88,7 +88,10 @@ def test_already_stable_service_converges_immediately() -> None:
     """This applies after an update, which has already monitored its tasks, and after scaling down."""
     assert StableConvergenceFilter(5.0).evaluate(RUNS, 10.0, steady_s=5.0) == RUNS
     hold = StableConvergenceFilter(5.0)
-    assert hold.evaluate(RUNS, 10.0, steady_s=2.0).text == "2 of 2 running; checking for 3 s that they stay up"
+    assert (
+        hold.evaluate(RUNS, 10.0, steady_s=2.0).text
+        == "2 of 2 running; waiting 3 s to verify that the tasks are stable"
+    )
     assert hold.evaluate(RUNS, 13.0, steady_s=5.0) == RUNS
 
 

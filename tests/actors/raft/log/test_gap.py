@@ -53,7 +53,7 @@ async def test_committed_entries_missing_on_the_leader_are_reported_by_both_side
         leader = await board.leader()
         await first.start()
         await trio.sleep(3)
-        lacks = "committed entries that the leader does not have, from entry"
+        lacks = "committed entries that the leader does not have, starting at index"
         assert lacks in (await first.status()).problem and lacks in caplog.text
         problems = {member.raft_id: member.problem for member in (await leader.status()).members}
         assert lacks in problems.pop(first.raft_id) and set(problems.values()) == {""}
