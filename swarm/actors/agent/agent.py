@@ -312,13 +312,13 @@ class Agent(TaskAccessHandlers):
             log.info("this node is accepting new tasks again")
             self._describer.set_accepts_tasks(True)
 
-    def _discard_leftovers(self, keeper: Executor | TaskFileManager, task_ids: frozenset[TaskId]) -> None:
+    def _discard_leftovers(self, resource_owner: Executor | TaskFileManager, task_ids: frozenset[TaskId]) -> None:
         """Remove leftover task resources. Leftovers belong either to unknown tasks or to tasks that were already marked
         finished when the managers sent them to this node.
         """
         owned = {id for id, known in self._tasks.known.items() if not known.was_over}
         for id in sorted(task_ids - owned):
-            self.job(discard_leftovers, keeper, id)
+            self.job(discard_leftovers, resource_owner, id)
 
     async def _are_all_container_volumes_known(self, mounted_task_ids: Collection[TaskId]) -> bool:
         """Return True if the task store shows which CSI volumes each of the engine's containers uses."""
@@ -329,8 +329,10 @@ class Agent(TaskAccessHandlers):
             return True  # a stopped engine must not keep its volumes from moving to other nodes
         return self._tasks.accounts_for(containers, mounted_task_ids)
 
-    async def _find_leftovers(self, keeper: Executor | TaskFileManager) -> None:
-        await self.call_in_turn(self._discard_leftovers, keeper, await list_tasks_with_resources(keeper))
+    async def _find_leftovers(self, resource_owner: Executor | TaskFileManager) -> None:
+        await self.call_in_turn(
+            self._discard_leftovers, resource_owner, await list_tasks_with_resources(resource_owner)
+        )
 
     # --- requests from other actors --------------------------------------------------------------------------------
     @handles(GetAgentStatus)

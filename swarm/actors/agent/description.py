@@ -39,8 +39,8 @@ CSI_DESCRIPTIONS_BYTES_MAX = 32 * 1024
 class NodeDescriber:
     """The builder of this node's description. `newest` holds the latest result."""
 
-    def __init__(self, base: Callable[[], NodeDescription], executors: Mapping[str, Executor]) -> None:
-        self._base = base
+    def __init__(self, get_base_description: Callable[[], NodeDescription], executors: Mapping[str, Executor]) -> None:
+        self._base = get_base_description
         self._executors = executors
         self._unresponsive: dict[str, str] = {}
         """The error of each executor that did not respond to the last refresh, keyed by runtime kind."""

@@ -94,10 +94,10 @@ class _RemoteManager:
     async def wait_closed(self) -> str:
         return await self.link.wait_closed()
 
-    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
+    def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
         # A manager that lost power is silent, while its link stays open for another half minute.
         is_silent = error is not None and error.code is ErrorCode.TIMEOUT
-        self.managers.observe(self.address, good=good and self.link.is_open and not is_silent, error=error)
+        self.managers.observe(self.address, succeeded=succeeded and self.link.is_open and not is_silent, error=error)
 
 
 @define(eq=False)
@@ -111,8 +111,8 @@ class _LocalManager:
     async def wait_closed(self) -> str:
         await trio.sleep_forever()
 
-    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
-        self.managers.observe_local(good=good)
+    def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
+        self.managers.observe_local(succeeded=succeeded)
 
 
 @define(eq=False)
@@ -136,11 +136,11 @@ class ManagerPool:
     _skip_here: bool = field(default=False, init=False)
     """Whether the last session through the local manager failed."""
 
-    def restore_addresses(self, addresses: Iterable[str], former: tuple[str, ...] = ()) -> None:
-        """Restore the manager addresses that were known when this node last ran, along with the `former` addresses."""
+    def restore_addresses(self, addresses: Iterable[str], former_addresses: tuple[str, ...] = ()) -> None:
+        """Restore the manager addresses that were known when this node last ran, along with the `former_addresses` addresses."""
         for address in addresses:
             self._weights.setdefault(address, GOOD)
-        self._former = former
+        self._former = former_addresses
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -157,21 +157,21 @@ class ManagerPool:
         self._former = select_former_managers((*self._weights, *self._former), addresses)
         self._weights = {address: self._weights.get(address, GOOD) for address in listed}
 
-    def observe(self, address: str, *, good: bool, error: SwarmError | None = None) -> None:
+    def observe(self, address: str, *, succeeded: bool, error: SwarmError | None = None) -> None:
         """Update a manager's weight after a success or failure, and record any redirect to the leader."""
-        if not good and self._in_use is not None and self._in_use.address == address:
+        if not succeeded and self._in_use is not None and self._in_use.address == address:
             self._drop_connection("trying another manager")
         if error is not None and error.code is ErrorCode.NOT_LEADER:
             self._leader = error.details.get(LEADER_DETAIL_KEY, "")
         if address in self._weights:
             self._weights[address] = (
-                WEIGHT_SMOOTHING_FACTOR * (GOOD if good else BAD)
+                WEIGHT_SMOOTHING_FACTOR * (GOOD if succeeded else BAD)
                 + (1 - WEIGHT_SMOOTHING_FACTOR) * self._weights[address]
             )
 
-    def observe_local(self, *, good: bool) -> None:
+    def observe_local(self, *, succeeded: bool) -> None:
         """Record whether a session through the local manager succeeded."""
-        self._skip_here = not good
+        self._skip_here = not succeeded
 
     # --- a manager for a session -------------------------------------------------------------------------------------
     async def connect(self) -> ManagerConnection:
@@ -191,7 +191,7 @@ class ManagerPool:
             try:
                 link = await self.links.get_or_dial(address, timeout_s=DIAL_TIMEOUT_S)
             except DialError as error:
-                self.observe(address, good=False)
+                self.observe(address, succeeded=False)
                 refusals.append(str(error))
                 continue
             if self._in_use is not None and self._in_use.link is not link:
@@ -245,26 +245,26 @@ class ManagerPool:
         connection = await self.connect()
         return connection.link.ref(name) if isinstance(connection, _RemoteManager) else self.router.local(name)
 
-    async def ask_leader(self, to: str, request: Request[R], *, timeout_s: float) -> R:
-        return await (await self.find_leader_actor(to)).ask(request, timeout_s=timeout_s)
+    async def ask_leader(self, actor_name: str, request: Request[R], *, timeout_s: float) -> R:
+        return await (await self.find_leader_actor(actor_name)).ask(request, timeout_s=timeout_s)
 
     async def follow_leader(
         self,
-        to: str,
+        actor_name: str,
         request: Subscribe[T],
         on_item: Callable[[T], object],
         *,
         window: int,
         on_disconnect: Callable[[], object] = lambda: None,
     ) -> NoReturn:
-        """Subscribe to the leader's actor `to` and pass each item to `on_item`, across leader changes, until canceled.
+        """Subscribe to the leader's actor `actor_name` and pass each item to `on_item`, across leader changes, until canceled.
 
         The stream is reopened if it is silent for `LEADER_SILENCE_TIMEOUT_S`. `on_disconnect` is called each time a
         subscription ends or fails.
         """
         while True:
             try:
-                leader = await self.find_leader_actor(to)
+                leader = await self.find_leader_actor(actor_name)
                 async with leader.stream(request, window=window) as items:
                     while True:
                         with trio.fail_after(LEADER_SILENCE_TIMEOUT_S):
@@ -273,7 +273,7 @@ class ManagerPool:
             except (trio.EndOfChannel, trio.TooSlowError):
                 pass  # That manager is no longer the leader.
             except SwarmError as error:
-                log.debug("cannot subscribe to actor %s on the leader: %s", to, error.text)
+                log.debug("cannot subscribe to actor %s on the leader: %s", actor_name, error.text)
             on_disconnect()
             await trio.sleep(RESUBSCRIBE_DELAY_S)
 

@@ -53,8 +53,8 @@ class ManagerConnection(Protocol):
         """Wait until the connection closes, and return the reason."""
         ...
 
-    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
-        """Release the connection. `good` and `error` describe how the session went, which affects the choice of the
+    def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
+        """Release the connection. `succeeded` and `error` describe how the session went, which affects the choice of the
         next manager.
         """
         ...
@@ -191,12 +191,12 @@ class SessionLoop:
             self._finder.update_managers(extract_manager_addresses(error))
         finally:
             if connection is not None:
-                connection.release(good=self._registered, error=self._error)
+                connection.release(succeeded=self._registered, error=self._error)
 
-    async def _wait_until_opened(self, inlet: Inlet[SessionItem]) -> SessionOpened:
+    async def _wait_until_opened(self, session_items: Inlet[SessionItem]) -> SessionOpened:
         with trio.move_on_after(CALL_TIMEOUT_S):
             try:
-                opened = await inlet.receive()
+                opened = await session_items.receive()
             except trio.EndOfChannel:
                 raise SwarmError(ErrorCode.UNAVAILABLE, "the dispatcher closed the session immediately") from None
             if isinstance(opened, SessionOpened):
@@ -208,9 +208,9 @@ class SessionLoop:
         raise SwarmError(ErrorCode.TIMEOUT, f"the dispatcher did not open a session within {CALL_TIMEOUT_S:g} s")
 
     # --- session tasks: the session ends as soon as any of them exits -----------------------------------------------
-    async def _forward_session_items(self, session_number: int, inlet: Inlet[SessionItem]) -> None:
+    async def _forward_session_items(self, session_number: int, session_items: Inlet[SessionItem]) -> None:
         try:
-            async for item in inlet:
+            async for item in session_items:
                 await self._agent.tell(SessionItemReceived(session_number, item))
         except SwarmError as error:
             self._error = error

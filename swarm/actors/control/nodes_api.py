@@ -32,9 +32,11 @@ def list_node_views(view: StoreView, raft: RaftStatusView) -> tuple[api.NodeView
 class NodesApi(OperatorApiActor):
     """Request handlers that list, update and remove nodes."""
 
-    def _read_nodes(self, turn: Turn[R], stale: bool, build_reply: Callable[[StoreView, RaftStatusView], R]) -> None:
+    def _read_nodes(
+        self, turn: Turn[R], allow_stale: bool, build_reply: Callable[[StoreView, RaftStatusView], R]
+    ) -> None:
         async def read() -> R:
-            view = self._local_view() if stale else await self._read_latest_view()
+            view = self._local_view() if allow_stale else await self._read_latest_view()
             return build_reply(view, await self._fetch_raft_status())
 
         self.answer_in_job(turn, read)

@@ -70,11 +70,11 @@ class OperatorApiActor(Actor):
         self._idle = trio.Event()
         self._report_bug = manager.router.report_bug
 
-    def _serve_read(self, turn: Turn[R], stale: bool, build_reply: ReplyBuilder[R]) -> None:
-        """Reply from the local view if `stale` is set, or else from a view that includes every commit so far."""
+    def _serve_read(self, turn: Turn[R], allow_stale: bool, build_reply: ReplyBuilder[R]) -> None:
+        """Reply from the local view if `allow_stale` is set, or else from a view that includes every commit so far."""
 
         async def read() -> R:
-            return build_reply(self._local_view() if stale else await self._read_latest_view())
+            return build_reply(self._local_view() if allow_stale else await self._read_latest_view())
 
         self.answer_in_job(turn, read)
 

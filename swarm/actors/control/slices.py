@@ -11,11 +11,11 @@ from swarm.plan.slices import Slices
 T = TypeVar("T")
 
 
-async def run_in_slices(work: Slices[T]) -> T:
+async def run_in_slices(computation: Slices[T]) -> T:
     """Run a generator to completion, yielding to the event loop after each slice, and return its result."""
     while True:
         try:
-            next(work)
+            next(computation)
         except StopIteration as end:
             result: T = end.value
             return result

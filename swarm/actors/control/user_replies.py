@@ -94,9 +94,9 @@ def _find_requested_secret_names(message: Any) -> frozenset[str]:
     return frozenset(map(str.casefold, names))
 
 
-def _filter_error(reader: ReplyRecipient, error: SwarmError) -> SwarmError:
-    text = filter_text(reader, error.text)
-    details = {key: filter_text(reader, value) for key, value in error.details.items()}
+def _filter_error(recipient: ReplyRecipient, error: SwarmError) -> SwarmError:
+    text = filter_text(recipient, error.text)
+    details = {key: filter_text(recipient, value) for key, value in error.details.items()}
     return error if (text, details) == (error.text, error.details) else SwarmError(error.code, text, details)
 
 
@@ -118,22 +118,24 @@ def _mark_unchanged_credentials(
     )
 
 
-def _filter_value(reader: ReplyRecipient, value: Any) -> Any:
+def _filter_value(recipient: ReplyRecipient, value: Any) -> Any:
     """Filter an object or a tuple of objects. Return `value` itself if it contains nothing to hide."""
     if value is None:
         return None
     cls: type = type(value)
     if cls is tuple:
-        items = [_filter_value(reader, item) for item in value]
+        items = [_filter_value(recipient, item) for item in value]
         return value if all(map(is_, items, value)) else tuple(items)
     if cls is ServiceSpec or cls is CsiVolumeSpec:
-        reader = ReplyRecipient(reader.person, reader.known_names, is_owner=owns_name(reader.person, value.name))
-    elif cls is Mount and _is_foreign_volume(reader.person, value):
-        reader = ReplyRecipient(reader.person, reader.known_names, is_owner=False)
+        recipient = ReplyRecipient(
+            recipient.person, recipient.known_names, is_owner=owns_name(recipient.person, value.name)
+        )
+    elif cls is Mount and _is_foreign_volume(recipient.person, value):
+        recipient = ReplyRecipient(recipient.person, recipient.known_names, is_owner=False)
     changes = {}
     for name, filter_field in _compile_filters(cls):
         # An empty field hides nothing, and most are empty.
-        if (field := getattr(value, name)) and (visible := filter_field(reader, field)) is not field:
+        if (field := getattr(value, name)) and (visible := filter_field(recipient, field)) is not field:
             changes[name] = visible
     return evolve(value, **changes) if changes else value
 
@@ -174,11 +176,11 @@ def find_attrs_classes(hint: Any) -> Iterator[type]:
         yield from find_attrs_classes(argument)
 
 
-def _filter_nested(filter_field: FieldFilter, reader: ReplyRecipient, value: Any) -> Any:
-    return _filter_value(reader, filter_field(reader, value))
+def _filter_nested(filter_field: FieldFilter, recipient: ReplyRecipient, value: Any) -> Any:
+    return _filter_value(recipient, filter_field(recipient, value))
 
 
-def _withhold_field(empty_value: Any, reader: ReplyRecipient, value: Any) -> Any:
+def _withhold_field(empty_value: Any, recipient: ReplyRecipient, value: Any) -> Any:
     return value if value == empty_value else empty_value
 
 
@@ -257,8 +259,10 @@ def _restore_hidden_file_references(
     )
 
 
-def _restore_mount_credentials(reader: ReplyRecipient, requested_mount: Mount, stored_mounts: Iterable[Mount]) -> Mount:
-    is_foreign = _is_foreign_volume(reader.person, requested_mount)
+def _restore_mount_credentials(
+    recipient: ReplyRecipient, requested_mount: Mount, stored_mounts: Iterable[Mount]
+) -> Mount:
+    is_foreign = _is_foreign_volume(recipient.person, requested_mount)
     if not any(
         HIDDEN_PLACEHOLDER in value
         for key, value in requested_mount.driver_options.items()
@@ -269,7 +273,7 @@ def _restore_mount_credentials(reader: ReplyRecipient, requested_mount: Mount, s
     for mount in sorted(stored_mounts, key=lambda mount: mount.target != requested_mount.target):
         if (
             mount.driver == requested_mount.driver
-            and _filter_value(reader, mount).driver_options == requested_mount.driver_options
+            and _filter_value(recipient, mount).driver_options == requested_mount.driver_options
         ):
             return evolve(requested_mount, driver_options=mount.driver_options)
     text = (

@@ -157,7 +157,7 @@ _CREDENTIAL_NAME_PATTERN = re.compile(rf"{_CREDENTIAL_KEY_REGEX}\Z", re.IGNORECA
 _URL_USERINFO_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 
 
-def filter_text(reader: ReplyRecipient, text: str) -> str:
+def filter_text(recipient: ReplyRecipient, text: str) -> str:
     """Redact mount passwords and the names of other stacks' secrets from a note, warning or error message.
 
     Secret names are recognized by the surrounding words rather than looked up, because history entries can mention
@@ -165,27 +165,29 @@ def filter_text(reader: ReplyRecipient, text: str) -> str:
     """
     if "secret" in text:
         names = (
-            {name.casefold() for name in _SECRET_MENTION_PATTERN.findall(text)} - _NON_NAME_WORDS - reader.known_names
+            {name.casefold() for name in _SECRET_MENTION_PATTERN.findall(text)}
+            - _NON_NAME_WORDS
+            - recipient.known_names
         )
-        if hidden := {name for name in names if not owns_name(reader.person, name)}:
+        if hidden := {name for name in names if not owns_name(recipient.person, name)}:
             # A secret driver's error may repeat the name without any context, so replace every occurrence.
             text = _WORD_PATTERN.sub(lambda word: HIDDEN_PLACEHOLDER if word[0].casefold() in hidden else word[0], text)
     return _PASSWORD_IN_TEXT_PATTERN.sub(rf"\1{HIDDEN_PLACEHOLDER}", text) if "pass" in text else text
 
 
-def _filter_texts(reader: ReplyRecipient, texts: tuple[str, ...]) -> tuple[str, ...]:
-    return _keep_original_if_unchanged(texts, tuple([filter_text(reader, text) for text in texts]))
+def _filter_texts(recipient: ReplyRecipient, texts: tuple[str, ...]) -> tuple[str, ...]:
+    return _keep_original_if_unchanged(texts, tuple([filter_text(recipient, text) for text in texts]))
 
 
-def _filter_urls(reader: ReplyRecipient, urls: tuple[str, ...]) -> tuple[str, ...]:
+def _filter_urls(recipient: ReplyRecipient, urls: tuple[str, ...]) -> tuple[str, ...]:
     return _keep_original_if_unchanged(
         urls, tuple([_URL_USERINFO_PATTERN.sub(HIDDEN_PLACEHOLDER, url) for url in urls])
     )
 
 
-def _filter_events(reader: ReplyRecipient, events: tuple[ClusterEvent, ...]) -> tuple[ClusterEvent, ...]:
+def _filter_events(recipient: ReplyRecipient, events: tuple[ClusterEvent, ...]) -> tuple[ClusterEvent, ...]:
     """Drop the events that the user may not see. `user_replies.py` then filters the fields of the remaining events."""
-    visible = [event for event in events if is_visible_event(reader.person, event)]
+    visible = [event for event in events if is_visible_event(recipient.person, event)]
     return events if len(visible) == len(events) else tuple(visible)
 
 
@@ -202,21 +204,21 @@ def is_visible_file(user: User, file: specs.FileReference | FileView | ClusterFi
 
 
 def _filter_file_references(
-    reader: ReplyRecipient, references: tuple[specs.FileReference, ...]
+    recipient: ReplyRecipient, references: tuple[specs.FileReference, ...]
 ) -> tuple[specs.FileReference, ...]:
     return _keep_original_if_unchanged(
-        references, tuple([use for use in references if is_visible_file(reader.person, use)])
+        references, tuple([use for use in references if is_visible_file(recipient.person, use)])
     )
 
 
-def _filter_secret_names(reader: ReplyRecipient, secrets: dict[str, str]) -> dict[str, str]:
-    visible = {key: name if owns_name(reader.person, name) else HIDDEN_PLACEHOLDER for key, name in secrets.items()}
+def _filter_secret_names(recipient: ReplyRecipient, secrets: dict[str, str]) -> dict[str, str]:
+    visible = {key: name if owns_name(recipient.person, name) else HIDDEN_PLACEHOLDER for key, name in secrets.items()}
     return _keep_original_if_unchanged(secrets, visible)
 
 
-def _filter_options(reader: ReplyRecipient, options: dict[str, str]) -> dict[str, str]:
+def _filter_options(recipient: ReplyRecipient, options: dict[str, str]) -> dict[str, str]:
     """Hide the credentials in the driver options of another stack's service or volume."""
-    if reader.is_owner or not options:
+    if recipient.is_owner or not options:
         return options
     visible = {
         key: HIDDEN_PLACEHOLDER if _CREDENTIAL_NAME_PATTERN.search(key) else _hide_credentials(value)
@@ -225,18 +227,20 @@ def _filter_options(reader: ReplyRecipient, options: dict[str, str]) -> dict[str
     return _keep_original_if_unchanged(options, visible)
 
 
-def _filter_volume_options(reader: ReplyRecipient, options: dict[str, str]) -> dict[str, str]:
+def _filter_volume_options(recipient: ReplyRecipient, options: dict[str, str]) -> dict[str, str]:
     """Hide credentials as `_filter_options` does. Also hide the name of the secret that holds a network share's
     credentials, if another stack owns that secret.
     """
-    options = _filter_options(reader, options)
-    if CREDENTIALS_OPTION in options and not owns_name(reader.person, options[CREDENTIALS_OPTION]):
+    options = _filter_options(recipient, options)
+    if CREDENTIALS_OPTION in options and not owns_name(recipient.person, options[CREDENTIALS_OPTION]):
         return {**options, CREDENTIALS_OPTION: HIDDEN_PLACEHOLDER}
     return options
 
 
-def _filter_mount_options(reader: ReplyRecipient, options: tuple[str, ...]) -> tuple[str, ...]:
-    return options if reader.is_owner else _keep_original_if_unchanged(options, tuple(map(_hide_credentials, options)))
+def _filter_mount_options(recipient: ReplyRecipient, options: tuple[str, ...]) -> tuple[str, ...]:
+    return (
+        options if recipient.is_owner else _keep_original_if_unchanged(options, tuple(map(_hide_credentials, options)))
+    )
 
 
 def _hide_credentials(value: str) -> str:
@@ -245,16 +249,16 @@ def _hide_credentials(value: str) -> str:
     )
 
 
-def _mask_value(reader: ReplyRecipient, text: str) -> str:
+def _mask_value(recipient: ReplyRecipient, text: str) -> str:
     """Mask a value, revealing only whether it is set."""
     return text and HIDDEN_PLACEHOLDER
 
 
-def _mask_registry_credentials(reader: ReplyRecipient, login: str) -> str:
+def _mask_registry_credentials(recipient: ReplyRecipient, login: str) -> str:
     return login and HIDDEN_REGISTRY_AUTH
 
 
-def _mask_values(reader: ReplyRecipient, values: dict[str, str]) -> dict[str, str]:
+def _mask_values(recipient: ReplyRecipient, values: dict[str, str]) -> dict[str, str]:
     return _keep_original_if_unchanged(values, dict.fromkeys(values, HIDDEN_PLACEHOLDER))
 
 

@@ -182,9 +182,9 @@ class PendingWrites:
         self.nodes[node_id] = node_update
 
 
-def _get_queued_task_state(advance: Advance) -> TaskState:
-    assert advance.status is not None, "a queued task change must have a status"
-    return advance.status.state
+def _get_queued_task_state(queued_change: Advance) -> TaskState:
+    assert queued_change.status is not None, "a queued task change must have a status"
+    return queued_change.status.state
 
 
 def apply_node_update(node: Node, node_update: PendingNodeUpdate, now: Instant) -> Node:

@@ -185,12 +185,12 @@ class AgentSessions:
             session.changed[task_id] = None
             self._dirty[node_id] = None
 
-    def mark_node_changed(self, before: Node | None, after: Node) -> None:
+    def mark_node_changed(self, old_node: Node | None, new_node: Node) -> None:
         """Mark the node's own record as changed. Changes that the agent itself reported are not sent back to it."""
-        session = self._by_node.get(after.id)
-        if session is not None and (before is None or _is_change_relevant_to_agent(before, after)):
+        session = self._by_node.get(new_node.id)
+        if session is not None and (old_node is None or _is_change_relevant_to_agent(old_node, new_node)):
             session.news = True
-            self._dirty[after.id] = None
+            self._dirty[new_node.id] = None
 
     def mark_networks_changed(self, now: float) -> None:
         """Mark the sessions of nodes whose networks or published ports have changed.

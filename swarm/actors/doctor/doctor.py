@@ -149,10 +149,10 @@ class Doctor(OperatorApiActor):
         return mark_locked_managers([found[node.id] for node in nodes])
 
     async def _probe_connectivity(
-        self, examined: Sequence[ExaminedNode], target_node: Node | None, *, all_pairs: bool
+        self, examined_nodes: Sequence[ExaminedNode], target_node: Node | None, *, all_pairs: bool
     ) -> _ConnectivityResults:
         """Have the nodes probe the paths to each other, skipping pairs on the same host."""
-        ends = {each.node.id: each for each in examined if _can_probe_peers(each)}
+        ends = {each.node.id: each for each in examined_nodes if _can_probe_peers(each)}
         managers = [id for id, each in ends.items() if each.node.role is Role.MANAGER]
         planned = select_probe_pairs(
             ends.keys(), managers, self._entropy.new(), all_pairs=all_pairs or target_node is not None
@@ -181,7 +181,7 @@ class Doctor(OperatorApiActor):
     async def _evaluate_nodes(
         self,
         view: StoreView,
-        examined: Sequence[ExaminedNode],
+        examined_nodes: Sequence[ExaminedNode],
         connectivity: _ConnectivityResults,
         *,
         is_whole_cluster: bool,
@@ -190,19 +190,19 @@ class Doctor(OperatorApiActor):
         norm = NodeBaseline(
             swarm.__version__,
             now,
-            compute_median_clock_offset_s(examined),
+            compute_median_clock_offset_s(examined_nodes),
             cluster.settings.autolock,
             find_lease_holders(view),
         )
         found: list[Finding] = []
         if is_whole_cluster:
-            found += check_cluster(examined, _build_member_states(await self._fetch_raft_status()), cluster, now)
-        between = check_connectivity(examined, connectivity.facts, cluster.settings.data_path_port or VXLAN_PORT)
-        for count, finding in enumerate(chain(check_manager_ports(examined), between), 1):
+            found += check_cluster(examined_nodes, _build_member_states(await self._fetch_raft_status()), cluster, now)
+        between = check_connectivity(examined_nodes, connectivity.facts, cluster.settings.data_path_port or VXLAN_PORT)
+        for count, finding in enumerate(chain(check_manager_ports(examined_nodes), between), 1):
             found.append(finding)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
-        for count, each in enumerate(examined, 1):
+        for count, each in enumerate(examined_nodes, 1):
             found += check_node(each, norm)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
@@ -235,11 +235,11 @@ def _select_comparison_nodes(target_node: Node, nodes: Collection[Node]) -> list
     return [target_node, *others[: ALL_PAIRS_NODES_MAX - 1]]
 
 
-def _can_probe_peers(examined: ExaminedNode) -> bool:
+def _can_probe_peers(examined_node: ExaminedNode) -> bool:
     """Return True if the node replied and carries container or published-port traffic to other nodes."""
-    has_answered = isinstance(examined.answer, TimedNodeFacts) and has_mesh_address(examined.node.number)
+    has_answered = isinstance(examined_node.answer, TimedNodeFacts) and has_mesh_address(examined_node.node.number)
     return has_answered and bool(
-        examined.has_mesh or examined.networks or TUNNEL_PLUGIN in examined.node.description.plugins
+        examined_node.has_mesh or examined_node.networks or TUNNEL_PLUGIN in examined_node.node.description.plugins
     )
 
 

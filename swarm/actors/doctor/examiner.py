@@ -235,7 +235,7 @@ class Examiner(Actor):
 
 
 async def map_concurrently(
-    asked: Iterable[T], function: Callable[[T], Awaitable[R]], concurrency: int = CONCURRENT_PROBES_MAX
+    items: Iterable[T], function: Callable[[T], Awaitable[R]], concurrency: int = CONCURRENT_PROBES_MAX
 ) -> tuple[R, ...]:
     """Call `function` for each item, at most `concurrency` at a time, and return the results in order."""
     found: dict[int, R] = {}
@@ -246,6 +246,6 @@ async def map_concurrently(
             found[index] = await function(item)
 
     async with trio.open_nursery() as nursery:
-        for index, item in enumerate(asked):
+        for index, item in enumerate(items):
             nursery.start_soon(process_item, index, item)
     return tuple([found[index] for index in sorted(found)])

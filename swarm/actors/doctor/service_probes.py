@@ -70,13 +70,13 @@ class ServiceProbeSummary:
 
 
 async def run_service_probes(
-    manager: ManagerContext, view: StoreView, examined: Sequence[ExaminedNode], seed: str, *, images: bool
+    manager: ManagerContext, view: StoreView, examined_nodes: Sequence[ExaminedNode], seed: str, *, images: bool
 ) -> ServiceProbeSummary:
     """Ask the responsive nodes to probe the services. If a service is removed while it is being probed, the failed
     probe is not reported as a problem with the node.
     """
     running = await _collect_probe_targets(view, manager.clock.now())
-    answered = [examined_node for examined_node in examined if isinstance(examined_node.answer, TimedNodeFacts)]
+    answered = [examined_node for examined_node in examined_nodes if isinstance(examined_node.answer, TimedNodeFacts)]
     everyone = [
         IngressNode(examined_node.node.id, host)
         for examined_node in answered
@@ -111,8 +111,8 @@ async def run_service_probes(
 
     await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)
     findings = [
-        *check_rejected_tasks(examined, running.refused),
-        *check_services(examined, found, list(running.ports.values())),
+        *check_rejected_tasks(examined_nodes, running.refused),
+        *check_services(examined_nodes, found, list(running.ports.values())),
     ]
     tried: Iterable[ProbeEndpoint] = (door for each in found.values() for door in each.doors)
     return ServiceProbeSummary(

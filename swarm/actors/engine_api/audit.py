@@ -96,11 +96,11 @@ def _describe_engine_request(cluster: ClusterClient, method: str, path: str, con
     return evolve(describe_access("engine.request", detail=f"{method} {path}"), objects=objects)
 
 
-def _is_audited_for_admins(method: str, parts: list[str]) -> bool:
+def _is_audited_for_admins(method: str, path_segments: list[str]) -> bool:
     if method in ("GET", "HEAD"):
-        return parts[-1] in _CONTENT_READ_SEGMENTS
+        return path_segments[-1] in _CONTENT_READ_SEGMENTS
     # these continue an operation that is already recorded
-    return parts[1] != "exec" and parts[-1] not in ("resize", "wait")
+    return path_segments[1] != "exec" and path_segments[-1] not in ("resize", "wait")
 
 
 async def _resolve_audit_subject(remote_containers: RemoteContainers, name: str) -> tuple[str, str]:

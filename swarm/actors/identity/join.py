@@ -185,7 +185,7 @@ async def join(
     token: str,
     settings: NodeSettings,
     *,
-    dialler: AnonymousDialer,
+    dialer: AnonymousDialer,
     clock: Clock,
     entropy: Entropy,
     progress: ProgressCallback = lambda text: None,
@@ -201,7 +201,7 @@ async def join(
     """
     state.require_empty()
     parsed = parse_join_token(token)
-    root = await fetch_root_certificate(dialler, address, progress)
+    root = await fetch_root_certificate(dialer, address, progress)
     try:
         check_token_matches_root(parsed, root.pem)
     except TokenError as error:
@@ -213,8 +213,8 @@ async def join(
         str(parsed), create_csr(pending.key_pem), pending.nonce, settings.labels, settings.availability
     )
     # The root matches the token's digest, so the token may now be sent to servers that this root vouches for.
-    dialler.trust(root.pem)
-    issued = await send_to_verified_manager(dialler, address, root.cluster_id, request, progress)
+    dialer.trust(root.pem)
+    issued = await send_to_verified_manager(dialer, address, root.cluster_id, request, progress)
     peer = _verify_issued_certificate(
         Credentials(issued.pem, pending.key_pem, root.pem), issued, root.cluster_id, clock
     )
@@ -236,7 +236,7 @@ async def renew_expired(
     state: StateDir,
     addresses: tuple[str, ...],
     *,
-    dialler: AnonymousDialer,
+    dialer: AnonymousDialer,
     clock: Clock,
     progress: ProgressCallback = lambda text: None,
 ) -> Credentials:
@@ -247,12 +247,12 @@ async def renew_expired(
     certificate once its store is open.
     """
     old, node = state.require_credentials(), state.require_node()
-    dialler.trust(old.root_pem)
+    dialer.trust(old.root_pem)
     request = RenewExpiredCertificate(old.certificate_pem, create_csr(old.key_pem))
     problems: list[str] = []
     for address in addresses:
         try:
-            issued = await send_to_verified_manager(dialler, address, node.cluster_id, request, progress)
+            issued = await send_to_verified_manager(dialer, address, node.cluster_id, request, progress)
         except SwarmError as error:
             if error.code not in _TRANSIENT_ERROR_CODES:
                 raise
@@ -282,16 +282,16 @@ def check_certificate_expiry(credentials: Credentials, clock: Clock) -> Certific
     return None
 
 
-async def fetch_root_certificate(dialler: AnonymousDialer, address: str, progress: ProgressCallback) -> RootCertificate:
+async def fetch_root_certificate(dialer: AnonymousDialer, address: str, progress: ProgressCallback) -> RootCertificate:
     """Fetch the cluster's root over an unverified connection. The caller must check it against the digest in its token."""
-    dialler.trust(b"")
+    dialer.trust(b"")
     progress(f"asking {address} for the cluster's root certificate")
-    async with _open_link(dialler, address) as link:
+    async with _open_link(dialer, address) as link:
         return await _send_request(link, GetRootCertificate(), address)
 
 
 async def send_to_verified_manager(
-    dialler: AnonymousDialer,
+    dialer: AnonymousDialer,
     address: str,
     cluster_id: str,
     request: Request[R],
@@ -303,7 +303,7 @@ async def send_to_verified_manager(
     give_up_at = trio.current_time() + JOIN_RETRY_TIMEOUT_S
     while True:
         progress(f"asking {address} for a certificate")
-        async with _open_link(dialler, address) as link:
+        async with _open_link(dialer, address) as link:
             if link.peer.role is not PeerRole.MANAGER or link.peer.cluster_id != cluster_id:
                 raise SwarmError(
                     ErrorCode.DENIED,
@@ -321,9 +321,9 @@ async def send_to_verified_manager(
 
 
 @asynccontextmanager
-async def _open_link(dialler: AnonymousDialer, address: str) -> AsyncIterator[Link]:
+async def _open_link(dialer: AnonymousDialer, address: str) -> AsyncIterator[Link]:
     try:
-        link = await dialler.dial(address, timeout_s=DIAL_TIMEOUT_S)
+        link = await dialer.dial(address, timeout_s=DIAL_TIMEOUT_S)
     except DialError as error:
         raise SwarmError(ErrorCode.UNAVAILABLE, str(error)) from None
     try:

@@ -165,9 +165,9 @@ class Renewer(Actor):
     def get_renewal_status(self, _request: GetRenewalStatus, _turn: Turn[RenewalView]) -> RenewalView:
         return RenewalView(Instant(self._peer.expires_at), self._failures, self._problem)
 
-    def _start_renewal_attempt(self, round: int) -> None:
+    def _start_renewal_attempt(self, schedule_round: int) -> None:
         """Start a renewal attempt if renewal is due. Otherwise schedule another wait."""
-        if round != self._round or self._asking:
+        if schedule_round != self._round or self._asking:
             return
         if self._compute_wait_s() > 0 and not self._failures:
             self._schedule_renewal_attempt()
@@ -310,7 +310,7 @@ class Renewer(Actor):
         self._round += 1
         self._wait = self.job(self._sleep, self._compute_wait_s(), self._round)
 
-    async def _sleep(self, seconds: float, round: int) -> None:
+    async def _sleep(self, seconds: float, schedule_round: int) -> None:
         """Sleep until `seconds` have passed on either the monotonic or the wall clock. `_start_renewal_attempt` then checks
         whether an attempt is due.
         """
@@ -318,7 +318,7 @@ class Renewer(Actor):
         while (now := trio.current_time()) < end and self._clock.now() < due:
             check_at = min(end, now + CLOCK_CHECK_INTERVAL_S)
             await trio.sleep_until(check_at)
-        await self.call_in_turn(self._start_renewal_attempt, round)
+        await self.call_in_turn(self._start_renewal_attempt, schedule_round)
 
     async def _send_ca_request(self, request: Request[R], on_result: Callable[[R | SwarmError], None]) -> None:
         """Send the request to the CA, and call `on_result` in a turn with the reply or the error."""

@@ -35,7 +35,7 @@ async def establish_identity(
     config: NodeConfig,
     ports: NodePorts,
     state: StateDir,
-    dialler: AnonymousDialer,
+    dialer: AnonymousDialer,
     progress: ProgressCallback,
 ) -> tuple[NodeIdentity, bool]:
     """Return the node's identity, and whether a new cluster was just bootstrapped."""
@@ -57,7 +57,7 @@ async def establish_identity(
             return await outside, True
         if config.join is None:
             return bootstrap_cluster(state, settings, clock=ports.clock, entropy=ports.entropy), True
-        return await _join(config.join, settings, ports, state, dialler, progress), False
+        return await _join(config.join, settings, ports, state, dialer, progress), False
     if config.join is not None:
         state.require_empty()
     file = _apply_options(config, known)
@@ -65,7 +65,7 @@ async def establish_identity(
     kept = file if file.role is not Role.MANAGER else _copy_addresses(file, known)
     if kept != known:
         state.save_node(kept)
-    return NodeIdentity(file, await _load_credentials(state, file, ports.clock, dialler, progress)), False
+    return NodeIdentity(file, await _load_credentials(state, file, ports.clock, dialer, progress)), False
 
 
 async def _join(
@@ -73,7 +73,7 @@ async def _join(
     settings: NodeSettings,
     ports: NodePorts,
     state: StateDir,
-    dialler: AnonymousDialer,
+    dialer: AnonymousDialer,
     progress: ProgressCallback,
 ) -> NodeIdentity:
     """Join through the first manager that responds."""
@@ -85,7 +85,7 @@ async def _join(
                 address,
                 target.token,
                 settings,
-                dialler=dialler,
+                dialer=dialer,
                 clock=ports.clock,
                 entropy=ports.entropy,
                 progress=progress,
@@ -99,7 +99,7 @@ async def _join(
 
 
 async def _load_credentials(
-    state: StateDir, file: NodeFile, clock: Clock, dialler: AnonymousDialer, progress: ProgressCallback
+    state: StateDir, node_file: NodeFile, clock: Clock, dialer: AnonymousDialer, progress: ProgressCallback
 ) -> Credentials:
     """Load the node's credentials, renewing them first if they have expired and a manager responds."""
     credentials = state.require_credentials()
@@ -107,9 +107,9 @@ async def _load_credentials(
         return credentials
     progress("this node's certificate has expired; asking a manager to renew it")
     try:
-        return await renew_expired(state, file.managers, dialler=dialler, clock=clock, progress=progress)
+        return await renew_expired(state, node_file.managers, dialer=dialer, clock=clock, progress=progress)
     except SwarmError as error:
-        if error.code is not ErrorCode.UNAVAILABLE or file.role is not Role.MANAGER:
+        if error.code is not ErrorCode.UNAVAILABLE or node_file.role is not Role.MANAGER:
             raise
     progress(
         "no other manager could renew this node's certificate; this manager's own CA will renew it once the store is open"
@@ -138,9 +138,12 @@ def _build_settings(config: NodeConfig, ports: NodePorts) -> NodeSettings:
     )
 
 
-def _copy_addresses(file: NodeFile, stored_file: NodeFile) -> NodeFile:
+def _copy_addresses(node_file: NodeFile, stored_file: NodeFile) -> NodeFile:
     return evolve(
-        file, listen=stored_file.listen, advertise=stored_file.advertise, advertise_found=stored_file.advertise_found
+        node_file,
+        listen=stored_file.listen,
+        advertise=stored_file.advertise,
+        advertise_found=stored_file.advertise_found,
     )
 
 
@@ -163,11 +166,11 @@ def _apply_options(config: NodeConfig, stored_file: NodeFile) -> NodeFile:
     return file
 
 
-def _check_first_start_options(config: NodeConfig, file: NodeFile) -> None:
+def _check_first_start_options(config: NodeConfig, node_file: NodeFile) -> None:
     """Raise PRECONDITION if an option that applies only to the first start has changed. Repeating the same value is
     allowed.
     """
-    if config.labels is not None and config.labels != file.labels:
+    if config.labels is not None and config.labels != node_file.labels:
         raise SwarmError(
             ErrorCode.PRECONDITION,
             "--label applies only to a node's first start; the cluster now manages this node's labels",
@@ -175,13 +178,17 @@ def _check_first_start_options(config: NodeConfig, file: NodeFile) -> None:
         )
     port = config.new_cluster.data_path_port
     for flag, is_changed, hint in (
-        ("--autolock", config.new_cluster.autolock and not file.autolock, "swarm cluster update --autolock"),
+        ("--autolock", config.new_cluster.autolock and not node_file.autolock, "swarm cluster update --autolock"),
         (
             "--external-ca",
-            config.signers and config.signers != file.signers,
+            config.signers and config.signers != node_file.signers,
             "swarm ca rotate --cert FILE --external-ca URL",
         ),
-        ("--data-path-port", port not in (0, file.data_path_port), f"swarm cluster update --data-path-port {port}"),
+        (
+            "--data-path-port",
+            port not in (0, node_file.data_path_port),
+            f"swarm cluster update --data-path-port {port}",
+        ),
     ):
         if is_changed:
             text = f"{flag} applies only to a new cluster, and this node already belongs to a cluster"

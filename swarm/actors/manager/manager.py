@@ -279,7 +279,7 @@ async def _request_raft_join(node: NodeContext, handle: ManagerHandle, raft_id: 
 
 
 async def _start_actors(
-    scope: Scope, node: NodeContext, handle: ManagerHandle, start: MemberStartOptions, listener: Ref
+    scope: Scope, node: NodeContext, handle: ManagerHandle, start_options: MemberStartOptions, listener: Ref
 ) -> ManagerContext:
     data_key, *older_keys = node.state.ensure_data_keys(node.entropy)
     log_store = node.ports.open_log_store(node.state, data_key, older_keys)
@@ -287,12 +287,12 @@ async def _start_actors(
     # everything else depends on that member.
     raft = await scope.start(
         "raft",
-        lambda: RaftMember(start, log_store, node.links, node.entropy, meters=node.meters),
+        lambda: RaftMember(start_options, log_store, node.links, node.entropy, meters=node.meters),
         restart=Restart.NEVER,
     )
     # Persist the ID only once the log is not empty. An ID without a log means that the log was lost, and is refused.
-    node.state.save_raft_id(start.me.raft_id)
-    node.save(evolve(node.file, raft_id=start.me.raft_id))
+    node.state.save_raft_id(start_options.me.raft_id)
+    node.save(evolve(node.file, raft_id=start_options.me.raft_id))
     stores: list[StoreActor] = []
 
     def make_store() -> StoreActor:
@@ -306,8 +306,8 @@ async def _start_actors(
             raft,
             node.links,
             node.entropy,
-            name_of=lambda id: format_node_name(stores[0].view(), id),
-            is_wanted=lambda id: may_join_raft(stores[0].view().node(id)),
+            get_node_name=lambda id: format_node_name(stores[0].view(), id),
+            may_join=lambda id: may_join_raft(stores[0].view().node(id)),
         ),
     )
     began = node.clock.monotonic()
@@ -356,14 +356,14 @@ async def _connect_to_leader(node: NodeContext, handle: ManagerHandle) -> Link:
 
 
 async def _follow_leadership(
-    scope: Scope, manager: ManagerContext, handle: ManagerHandle, inlet: Inlet[Leadership]
+    scope: Scope, manager: ManagerContext, handle: ManagerHandle, leadership_changes: Inlet[Leadership]
 ) -> None:
     """Open the leader scope when this member becomes the leader. When it loses leadership, close the scope before doing
     anything else.
     """
     async with trio.open_nursery() as nursery:
         leading: _LeaderScopeRunner | None = None
-        async for news in inlet:
+        async for news in leadership_changes:
             if news.leader is not None and (handle.leadership is None or handle.leadership.leader != news.leader):
                 manager.meters.leader_changes += 1
             handle.leadership = news

@@ -81,13 +81,13 @@ class RoleManager(Actor):
                 log.error("role manager: internal error, retrying in %g s", pause_s, exc_info=bug)
                 await trio.sleep(pause_s)
 
-    async def _follow_store_changes(self, inlet: Inlet[Committed]) -> None:
+    async def _follow_store_changes(self, store_changes: Inlet[Committed]) -> None:
         view: StoreView | None = None
         again = False
         while True:
             committed: Committed | None = None
             with trio.move_on_after(math.inf if view is None else RETRY_DELAY_S):
-                committed = await inlet.receive()
+                committed = await store_changes.receive()
             if committed is not None:
                 view = committed.view
             assert view is not None, "the store watch must deliver its initial view before roles are reconciled"

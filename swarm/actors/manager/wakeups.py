@@ -29,12 +29,12 @@ class WakeupQueue:
         self._heap: list[tuple[Instant, str]] = []
         """A min-heap of wakeups with lazy deletion. An entry that does not match `_at` is stale."""
 
-    def set(self, key: str, at: Instant) -> None:
+    def set(self, key: str, due_at: Instant) -> None:
         """Schedule the key's wakeup, replacing any existing one."""
-        self._at[key] = at
-        heappush(self._heap, (at, key))
+        self._at[key] = due_at
+        heappush(self._heap, (due_at, key))
         if len(self._heap) > 2 * len(self._at) + STALE_HEAP_ENTRIES_MARGIN:
-            self._heap = sorted((at, key) for key, at in self._at.items())
+            self._heap = sorted((due_at, key) for key, due_at in self._at.items())
 
     def get(self, key: str) -> Instant | None:
         """Return the key's wakeup time, or None if it has none."""

@@ -104,10 +104,10 @@ class BalancerActor(Actor):
         wanted = {address: tasks for address, tasks in services.items() if address not in refused}
         return partial(self._balancing.balance, known.place, wanted)
 
-    def _refuse_connections(self, served: _BalancedNetwork, address: str) -> None:
+    def _refuse_connections(self, network: _BalancedNetwork, address: str) -> None:
         """Start refusing connections to a service that has had no task for `NO_BACKEND_GRACE_S`."""
-        served.empty[address] = None
-        served.reconciler.trigger()
+        network.empty[address] = None
+        network.reconciler.trigger()
 
     def _log_problem(self, network: str, problem: str) -> None:
         if self._served[network].wanted:

@@ -60,7 +60,7 @@ class NetworksActor(Actor):
         self,
         node_id: NodeId,
         networking: Networking,
-        server: NameServer | None,
+        name_server: NameServer | None,
         resolve_host: ResolveHost,
         table: NameTable,
         store: TaskStore,
@@ -70,7 +70,7 @@ class NetworksActor(Actor):
     ) -> None:
         self._node_id = node_id
         self._networking = networking
-        self._server = server
+        self._server = name_server
         self._resolve_host = resolve_host
         self._table = table
         self._state_writer = NetworkStateWriter(

@@ -108,81 +108,91 @@ class NodeActorEntry:
     restart: Restart = Restart()
 
 
-def make_simple_opener(make: Callable[[NodeActorDependencies], Actor]) -> ActorOpener:
+def make_simple_opener(make_actor: Callable[[NodeActorDependencies], Actor]) -> ActorOpener:
     """Return the `open` function for an actor that runs on every node and has no resources to open."""
 
-    async def open(parts: NodeActorDependencies) -> ActorFactory:
-        return partial(make, parts)
+    async def open(dependencies: NodeActorDependencies) -> ActorFactory:
+        return partial(make_actor, dependencies)
 
     return open
 
 
-def _make_renewer(parts: NodeActorDependencies) -> Renewer:
-    node, authority = parts.node, parts.managers.ask_authority
-    return Renewer(node.state, authority, parts.front.ref, node.clock, node.entropy, log.info)
+def _make_renewer(dependencies: NodeActorDependencies) -> Renewer:
+    node, authority = dependencies.node, dependencies.managers.ask_authority
+    return Renewer(node.state, authority, dependencies.front.ref, node.clock, node.entropy, log.info)
 
 
-def _make_metrics(parts: NodeActorDependencies) -> MetricsCollector:
-    images = [executor for executor in parts.executors.usable.values() if isinstance(executor, PullsImages)]
-    return MetricsCollector(parts.node, parts.front.read_status, parts.front.get_manager_context, images)
+def _make_metrics(dependencies: NodeActorDependencies) -> MetricsCollector:
+    images = [executor for executor in dependencies.executors.usable.values() if isinstance(executor, PullsImages)]
+    return MetricsCollector(
+        dependencies.node, dependencies.front.read_status, dependencies.front.get_manager_context, images
+    )
 
 
-def _make_examiner(parts: NodeActorDependencies) -> Examiner:
-    containers = [executor for executor in parts.executors.usable.values() if isinstance(executor, SupportsDiagnostics)]
-    return Examiner(parts.node, parts.front.read_status, parts.underlay, containers)
+def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
+    containers = [
+        executor for executor in dependencies.executors.usable.values() if isinstance(executor, SupportsDiagnostics)
+    ]
+    return Examiner(dependencies.node, dependencies.front.read_status, dependencies.underlay, containers)
 
 
-def _make_docker_endpoint(parts: NodeActorDependencies) -> DockerEndpoint:
-    return DockerEndpoint(parts.node, parts.machine.docker, parts.front.get_manager_context)
+def _make_docker_endpoint(dependencies: NodeActorDependencies) -> DockerEndpoint:
+    return DockerEndpoint(dependencies.node, dependencies.machine.docker, dependencies.front.get_manager_context)
 
 
-async def _prepare_tunnel_actor(parts: NodeActorDependencies) -> ActorFactory | None:
-    node, devices = parts.node, parts.node.ports.make_tunnel_devices()
+async def _prepare_tunnel_actor(dependencies: NodeActorDependencies) -> ActorFactory | None:
+    node, devices = dependencies.node, dependencies.node.ports.make_tunnel_devices()
     if devices is None:
         return None
-    more = parts.refresh_description, node.ports.resolve_address, node.clock, node.entropy
-    return lambda: TunnelActor(parts.underlay, devices, node.state, *more)
+    more = dependencies.refresh_description, node.ports.resolve_address, node.clock, node.entropy
+    return lambda: TunnelActor(dependencies.underlay, devices, node.state, *more)
 
 
-async def _prepare_web_actor(parts: NodeActorDependencies) -> ActorFactory | None:
+async def _prepare_web_actor(dependencies: NodeActorDependencies) -> ActorFactory | None:
     """Set up the node's HTTP routes, which are also served on the Docker API socket. Return the factory for the `web`
     actor, or None if HTTP is disabled.
     """
-    node, front = parts.node, parts.front
+    node, front = dependencies.node, dependencies.front
     routes = build_node_routes(front.read_status, front.actors["metrics"])
-    continue_alone = partial(parts.facts.set, end=ExitReason.ALONE)
-    await serve_cluster_api(parts.machine.docker, node, front.get_manager_context, continue_alone, extra_routes=routes)
+    continue_alone = partial(dependencies.facts.set, end=ExitReason.ALONE)
+    await serve_cluster_api(
+        dependencies.machine.docker, node, front.get_manager_context, continue_alone, extra_routes=routes
+    )
     return partial(WebServer, node, routes) if node.file.http else None
 
 
-async def _prepare_agent_actor(parts: NodeActorDependencies) -> ActorFactory:
-    node, plane = parts.node, await parts.node.ports.open_data_plane(parts.node.file)
+async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFactory:
+    node, plane = dependencies.node, await dependencies.node.ports.open_data_plane(dependencies.node.file)
     drivers = node.ports.make_csi_plugins(node.state)
-    for executor in parts.executors.usable.values():
+    for executor in dependencies.executors.usable.values():
         if isinstance(executor, ReportsStandaloneContainers):
-            executor.tell_guests(parts.refresh_description)
+            executor.tell_guests(dependencies.refresh_description)
     config = AgentConfig(
         node.node_id,
         node.file.hostname,
-        parts.executors.usable,
-        lambda: _build_base_description(node, parts.underlay, plane),
+        dependencies.executors.usable,
+        lambda: _build_base_description(node, dependencies.underlay, plane),
         node.ports.make_name_server(),
         node.ports.resolve_address,
         node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
-        parts.underlay,
+        dependencies.underlay,
         plane,
         node.pollers,
-        None if drivers is None else lambda changed: CsiMounter(drivers, parts.managers, changed),
-        start_gate=parts.directories,
+        None if drivers is None else lambda changed: CsiMounter(drivers, dependencies.managers, changed),
+        start_gate=dependencies.directories,
     )
     record = node.ports.open_task_store(node.state)  # shared by every instance of the agent
     files = node.ports.open_task_files(node.file, node.state)
-    return lambda: Agent(config, record, files, parts.managers, parts.front.ref, node.clock, node.entropy)
+    return lambda: Agent(config, record, files, dependencies.managers, dependencies.front.ref, node.clock, node.entropy)
 
 
-async def _prepare_transfer_agent(parts: NodeActorDependencies) -> ActorFactory | None:
+async def _prepare_transfer_agent(dependencies: NodeActorDependencies) -> ActorFactory | None:
     return prepare_transfer_agent(
-        parts.node, parts.managers, parts.executors.usable.values(), parts.refresh_description, parts.directories
+        dependencies.node,
+        dependencies.managers,
+        dependencies.executors.usable.values(),
+        dependencies.refresh_description,
+        dependencies.directories,
     )
 
 
@@ -216,18 +226,18 @@ NODE_ACTORS = (
 )
 
 
-async def start_actors(scope: Scope, parts: NodeActorDependencies) -> None:
+async def start_actors(scope: Scope, dependencies: NodeActorDependencies) -> None:
     """Start all actors in `NODE_ACTORS`, in order."""
     for entry in NODE_ACTORS:
-        make = await entry.open(parts)
+        make = await entry.open(dependencies)
         if make is None:
             continue
-        ref = parts.front.actors[entry.name] = await scope.start(entry.name, make, restart=entry.restart)
+        ref = dependencies.front.actors[entry.name] = await scope.start(entry.name, make, restart=entry.restart)
         if entry.on_wire:
-            parts.node.router.register(entry.name, ref)
+            dependencies.node.router.register(entry.name, ref)
 
 
-def _build_base_description(node: NodeContext, underlay: Underlay, plane: DataPlane | None) -> NodeDescription:
+def _build_base_description(node: NodeContext, underlay: Underlay, data_plane: DataPlane | None) -> NodeDescription:
     """Build the part of the node description that does not depend on the executors."""
     generic = parse_resources(",".join(node.file.generic)) if node.file.generic else ()
     issuer = hash_issuer_key(node.credentials.certificate_pem, node.credentials.root_pem)
@@ -239,11 +249,15 @@ def _build_base_description(node: NodeContext, underlay: Underlay, plane: DataPl
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
-        refused_ports=() if plane is None else _format_refused_ports(plane.get_unavailable_ports()),
+        refused_ports=() if data_plane is None else _format_refused_ports(data_plane.get_unavailable_ports()),
     )
     if underlay.why_not:
         described = add_plugin_status(described, TUNNEL_PLUGIN, underlay.why_not)
-    return described if plane is None else add_plugin_status(described, MESH_PLUGIN, plane.why_not or plane.problem)
+    return (
+        described
+        if data_plane is None
+        else add_plugin_status(described, MESH_PLUGIN, data_plane.why_not or data_plane.problem)
+    )
 
 
 def _format_refused_ports(unavailable_ports: Mapping[PortKey, str]) -> tuple[tuple[str, str], ...]:

@@ -59,12 +59,12 @@ async def send_locked_notices(node: NodeFile, root_pem: bytes, ports: NodePorts)
             await trio.sleep(NOTICE_INTERVAL_S)
 
 
-async def _send_notice(address: str, notice: ReportManagerLocked, dialler: AnonymousDialer) -> None:
+async def _send_notice(address: str, notice: ReportManagerLocked, dialer: AnonymousDialer) -> None:
     """Notify one other manager that this manager is locked. Errors are harmless and are ignored: the other manager may
     be down, locked, or running a version that does not know the message.
     """
     with suppress(DialError, SwarmError), trio.move_on_after(SEND_TIMEOUT_S):
-        link = await dialler.dial(address, timeout_s=SEND_TIMEOUT_S)
+        link = await dialer.dial(address, timeout_s=SEND_TIMEOUT_S)
         try:
             await link.ref(EXAMINER_ACTOR_NAME).tell(notice)
         finally:

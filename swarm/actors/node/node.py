@@ -86,10 +86,10 @@ def _iter_raft_problems(raft: RaftStatusView) -> Iterable[str]:
 class NodeActor(Actor):
     """The `node` actor, which handles requests about this node and turns updates from the managers into lifecycle state."""
 
-    def __init__(self, node: NodeContext, lifecycle: LifecycleState, say: Callable[[str], None]) -> None:
+    def __init__(self, node: NodeContext, lifecycle: LifecycleState, report_progress: Callable[[str], None]) -> None:
         self._node = node
         self._facts = lifecycle
-        self.say = say
+        self.say = report_progress
         """A callback that shows a message in the process that started the daemon, until the node is ready."""
         self._waiting = "starting"
         self.news = trio.Event()
@@ -119,16 +119,18 @@ class NodeActor(Actor):
 
     # --- notifications ---------------------------------------------------------------------------------------------
     @handles(SessionUpdate)
-    def handle_session_update(self, news: SessionUpdate, turn: Turn[None]) -> None:
+    def handle_session_update(self, message: SessionUpdate, turn: Turn[None]) -> None:
         """Apply the managers' view of this node: its role, the trust roots, and the managers' addresses."""
-        self._request_renewal(RenewCertificateNow(PEER_ROLES[news.node.role], news.issuer), news.root_certificate)
-        self._is_manager_by_record = news.node.role is news.node.spec.desired_role is Role.MANAGER
-        self._facts.set(is_worker=news.node.role is Role.WORKER)
+        self._request_renewal(
+            RenewCertificateNow(PEER_ROLES[message.node.role], message.issuer), message.root_certificate
+        )
+        self._is_manager_by_record = message.node.role is message.node.spec.desired_role is Role.MANAGER
+        self._facts.set(is_worker=message.node.role is Role.WORKER)
         if self._facts.removed and self._is_manager_by_record:
             self._facts.set(removed=False)
         self._notify_change()
-        self.offer("tunnel", TunnelKeySettings(news.node.tunnel_generation, news.tunnel_key_expiry_s))
-        addresses = tuple(manager.address for manager in news.managers)
+        self.offer("tunnel", TunnelKeySettings(message.node.tunnel_generation, message.tunnel_key_expiry_s))
+        addresses = tuple(manager.address for manager in message.managers)
         if addresses:
             file = self._node.file
             former = select_former_managers((*file.managers, *file.former_managers), addresses)
@@ -157,14 +159,14 @@ class NodeActor(Actor):
             self.offer("renewer", required)
 
     @handles(CredentialsChanged)
-    def handle_credentials_changed(self, news: CredentialsChanged, turn: Turn[None]) -> None:
+    def handle_credentials_changed(self, message: CredentialsChanged, turn: Turn[None]) -> None:
         """Start using the renewed credentials."""
-        role = news.peer.role
+        role = message.peer.role
         if role is not self._facts.role:
             log.info("this node is a %s now", role.value)
             self._facts.set(role=role)
         self._notify_change()
-        use_credentials(self._node, news.credentials)
+        use_credentials(self._node, message.credentials)
         # During a root rotation, the managers wait for the description to show the new issuer.
         self.offer("agent", RefreshDescription())
 

@@ -32,12 +32,12 @@ from its own node.
 
 
 class PortReservations:
-    """The set of published ports that this node has reserved through the data plane `plane`. `on_change` is called when
+    """The set of published ports that this node has reserved through `data_plane`. `on_change` is called when
     the set of unavailable ports changes, so that the managers can be notified.
     """
 
-    def __init__(self, plane: DataPlane, on_change: Callable[[], None]) -> None:
-        self._plane = plane
+    def __init__(self, data_plane: DataPlane, on_change: Callable[[], None]) -> None:
+        self._plane = data_plane
         self._on_change = on_change
         self._wanted: frozenset[PortKey] | None = frozenset()
         """The ports passed to the last `reserve` call, or None to force the next call to retry."""
@@ -68,8 +68,8 @@ class PortReservations:
 class StartingBackends:
     """The tasks on this host that do not accept connections yet."""
 
-    def __init__(self, plane: DataPlane) -> None:
-        self._plane = plane
+    def __init__(self, data_plane: DataPlane) -> None:
+        self._plane = data_plane
         self._excluded: set[tuple[str, PortKey]] = set()
         """The (task ID, published port) pairs that are excluded from routing because the task does not accept
         connections yet.

@@ -48,12 +48,12 @@ NO_BACKEND_GRACE_S = 10.0
 
 
 class Mesh(Actor):
-    """The actor that maintains the routing mesh in the data plane `plane`."""
+    """The actor that maintains the routing mesh in `data_plane`."""
 
     def __init__(
         self,
         node_id: NodeId,
-        plane: DataPlane,
+        data_plane: DataPlane,
         resolve_host: ResolveHost,
         table: MeshTable,
         entropy: Entropy,
@@ -64,7 +64,7 @@ class Mesh(Actor):
         an update about this node's ports.
         """
         self._node_id = node_id
-        self._plane = plane
+        self._plane = data_plane
         self._underlay = underlay
         self._resolve_host = resolve_host
         self._table = table
@@ -72,9 +72,9 @@ class Mesh(Actor):
         """The resolved addresses of all nodes."""
         self._local_nodes = frozenset([self._local_node_number])  # the nodes on this host
         self._resolving: trio.CancelScope | None = None
-        self._starting = StartingBackends(plane)
-        self._reservations = PortReservations(plane, notify_managers)
-        self._tables = MeshNftState(plane)
+        self._starting = StartingBackends(data_plane)
+        self._reservations = PortReservations(data_plane, notify_managers)
+        self._tables = MeshNftState(data_plane)
         self._empty_port_timers: dict[PortKey, trio.CancelScope] = {}
         """The ports that have lost their last task, each with the timer after which connections are refused."""
         self._notify_managers = notify_managers

@@ -16,12 +16,12 @@ PEER_ELEMENTS_OWNER_KEY = "nodes"
 
 
 class MeshNftState:
-    """The desired and applied nftables state of `plane`. Each element has an owner: a published port,
+    """The desired and applied nftables state of `data_plane`. Each element has an owner: a published port,
     `PEER_ELEMENTS_OWNER_KEY`, or another subsystem.
     """
 
-    def __init__(self, plane: DataPlane) -> None:
-        self._plane = plane
+    def __init__(self, data_plane: DataPlane) -> None:
+        self._plane = data_plane
         self.wanted: dict[str, NftMapContent] = {}
         """The desired elements by owner, omitting owners that have none. Read-only; use `set_desired` to change it."""
         self._changed: dict[str, None] = {}

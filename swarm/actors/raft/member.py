@@ -63,15 +63,15 @@ class RaftMember(Actor):
 
     def __init__(
         self,
-        start: MemberStartOptions,
+        start_options: MemberStartOptions,
         disk: LogStore,
         links: PeerLinks,
         entropy: Entropy,
         *,
         meters: Meters | None = None,
     ) -> None:
-        self._start = start
-        self._local_member = start.me
+        self._start = start_options
+        self._local_member = start_options.me
         self._log_store = disk
         self._links = links
         self._entropy = entropy

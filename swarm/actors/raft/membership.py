@@ -58,7 +58,7 @@ UNSPECIFIED_HOSTS = frozenset({"0.0.0.0", "::", ""})
 class MembershipActor(Actor):
     """The actor that serves requests to join and leave the Raft cluster.
 
-    `name_of` returns a node's display name (by default its ID). `is_wanted` returns True if the node's desired role is
+    `get_node_name` returns a node's display name (by default its ID). `may_join` returns True if the node's desired role is
     manager.
     """
 
@@ -67,14 +67,14 @@ class MembershipActor(Actor):
         raft: Ref,
         links: PeerLinks,
         entropy: Entropy,
-        name_of: Callable[[NodeId], str] = lambda node_id: node_id,
-        is_wanted: Callable[[NodeId], bool] = lambda node_id: True,
+        get_node_name: Callable[[NodeId], str] = lambda node_id: node_id,
+        may_join: Callable[[NodeId], bool] = lambda node_id: True,
     ) -> None:
         self._raft = raft
         self._links = links
         self._entropy = entropy
-        self._name_of = name_of
-        self._is_wanted = is_wanted
+        self._name_of = get_node_name
+        self._is_wanted = may_join
         self._operation_lock = trio.Lock()
 
     @handles(JoinRaft)
@@ -231,14 +231,14 @@ class MembershipActor(Actor):
             raise _make_not_leader_error(view)
         return view
 
-    async def _commit_change(self, verb: MembershipAction, member: RaftPeer) -> None:
+    async def _commit_change(self, action: MembershipAction, member: RaftPeer) -> None:
         """Commit one membership change. First wait for any change that is already pending, such as a learner's promotion."""
         for _ in range(PENDING_CHANGE_POLLS_MAX):
             view = await self._require_leader()
             if not view.pending_change:
                 break
             await trio.sleep(PENDING_CHANGE_POLL_INTERVAL_S)
-        await self._raft.ask(ChangeMembership(verb, member), timeout_s=MEMBERSHIP_CHANGE_TIMEOUT_S)
+        await self._raft.ask(ChangeMembership(action, member), timeout_s=MEMBERSHIP_CHANGE_TIMEOUT_S)
 
 
 def _make_not_leader_error(view: RaftStatusView) -> SwarmError:

@@ -113,10 +113,10 @@ class OwningActor(Protocol):
 class RaftPeers:
     """The peer links of one Raft member. Use it only from the member's turns."""
 
-    def __init__(self, local_member: RaftPeer, links: PeerLinks, host: OwningActor, entropy: Entropy) -> None:
+    def __init__(self, local_member: RaftPeer, links: PeerLinks, owner: OwningActor, entropy: Entropy) -> None:
         self._local_member = local_member
         self._links = links
-        self._host = host
+        self._host = owner
         self._entropy = entropy
         self._peers: dict[RaftId, _PeerConnection] = {}
         self._unknown_peers: dict[RaftId, RaftPeer] = {}

@@ -75,7 +75,7 @@ empty must have been lost.
 """
 
 
-async def load_initial_state(start: MemberStartOptions, disk: LogStore, links: PeerLinks) -> InitialRaftState:
+async def load_initial_state(start_options: MemberStartOptions, disk: LogStore, links: PeerLinks) -> InitialRaftState:
     """Open the log store and return the member's initial state. Raises `LogDamaged`, `LogMissing`, or PRECONDITION if a
     new cluster cannot be forced on this manager.
     """
@@ -85,16 +85,16 @@ async def load_initial_state(start: MemberStartOptions, disk: LogStore, links: P
     if not recovered.is_empty:
         snapshot = await disk.load_snapshot()
         begun = (
-            await _force_new_cluster_from_log(start, disk, recovered, links)
-            if start.force_new_cluster
+            await _force_new_cluster_from_log(start_options, disk, recovered, links)
+            if start_options.force_new_cluster
             else InitialRaftState(recovered)
         )
         return evolve(begun, snapshot=snapshot)
-    if start.found:
-        hard_state, entries = bootstrap_cluster([to_core_member(start.me)])
+    if start_options.found:
+        hard_state, entries = bootstrap_cluster([to_core_member(start_options.me)])
         await disk.write(LogBatch(hard_state, None, tuple(entries)))
         return InitialRaftState(RecoveredLog(hard_state, entries=tuple(entries)))
-    if not start.members:
+    if not start_options.members:
         raise LogMissing
     await _write_joined_hard_state(disk)
     return InitialRaftState(RecoveredLog(JOINED_HARD_STATE))
@@ -114,7 +114,7 @@ async def _write_joined_hard_state(disk: LogStore) -> None:
 
 
 async def _force_new_cluster_from_log(
-    start: MemberStartOptions, disk: LogStore, recovered: RecoveredLog, links: PeerLinks
+    start_options: MemberStartOptions, disk: LogStore, recovered: RecoveredLog, links: PeerLinks
 ) -> InitialRaftState:
     if not recovered.entries and not recovered.snapshot.index:
         raise SwarmError(
@@ -122,7 +122,9 @@ async def _force_new_cluster_from_log(
             "this manager had not finished joining, so its log is too incomplete to start a new cluster from",
             {"hint": "run `swarm up --force-new-cluster` on another surviving manager, or restore a backup"},
         )
-    forced = force_new_cluster(recovered.hard_state, recovered.snapshot, recovered.entries, to_core_member(start.me))
+    forced = force_new_cluster(
+        recovered.hard_state, recovered.snapshot, recovered.entries, to_core_member(start_options.me)
+    )
     last = recovered.entries[-1] if recovered.entries else recovered.snapshot
     lost = await check_other_managers(forced.lost, links, last.term, last.index)
     await disk.write(LogBatch(forced.hard_state, None, (forced.entry,)))

@@ -39,8 +39,8 @@ class PendingProposals:
     def __len__(self) -> int:
         return len(self._by_index)
 
-    def add(self, index: Index, term: Term, later: Later[Any], *, with_index: bool = True) -> None:
-        """Register `later` for a reply once the entry at `index` is committed and passed to the store. The reply is the
+    def add(self, index: Index, term: Term, deferred_reply: Later[Any], *, with_index: bool = True) -> None:
+        """Register `deferred_reply` for a reply once the entry at `index` is committed and passed to the store. The reply is the
         index, or None if `with_index` is false.
         """
         before = self._by_index.get(index)
@@ -48,7 +48,7 @@ class PendingProposals:
             # A leader's log contains every committed entry, so an entry from an earlier term that it lacks will never
             # commit.
             before[1].fail(make_not_committed_error())
-        self._by_index[index] = (term, later, with_index)
+        self._by_index[index] = (term, deferred_reply, with_index)
 
     def complete_committed(self, entries: Iterable[Entry]) -> None:
         """Complete the proposals at the indexes of these committed entries."""
@@ -99,12 +99,12 @@ class PendingReads:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, later: Later[int], now: float) -> int:
+    def add(self, deferred_reply: Later[int], now: float) -> int:
         """Add a read and return its context number."""
         self._next += 1
         context = self._next
-        self._waiting[context] = PendingRead(later, now)
-        later.on_cancel(lambda: self._waiting.pop(context, None))
+        self._waiting[context] = PendingRead(deferred_reply, now)
+        deferred_reply.on_cancel(lambda: self._waiting.pop(context, None))
         return context
 
     def answer(self, context: int, index: Index) -> None:

@@ -108,18 +108,18 @@ class ProposalTracker:
             proposal.fail(make_error())
 
 
-def _encode_next_batch(transactions: Sequence[Transaction], start: int) -> tuple[Sequence[Transaction], bytes]:
-    """Return as many transactions from `start` onward as fit in one entry, along with their encoding."""
-    end, changes = start, 0
-    while end < len(transactions) and (end == start or changes + len(transactions[end]) <= ENTRY_CHANGES_MAX):
+def _encode_next_batch(transactions: Sequence[Transaction], start_index: int) -> tuple[Sequence[Transaction], bytes]:
+    """Return as many transactions from `start_index` onward as fit in one entry, along with their encoding."""
+    end, changes = start_index, 0
+    while end < len(transactions) and (end == start_index or changes + len(transactions[end]) <= ENTRY_CHANGES_MAX):
         changes += len(transactions[end])
         end += 1
     while True:
-        chosen = transactions[start:end]
+        chosen = transactions[start_index:end]
         data = encode_transactions(chosen)
         if len(data) <= ENTRY_BYTES_MAX:
             return chosen, data
         if len(chosen) == 1:
             raise TransactionTooLarge(len(data))
         # Too large. Retry with a prefix estimated to fill half of an entry.
-        end = start + max(1, len(chosen) * ENTRY_BYTES_MAX // (2 * len(data)))
+        end = start_index + max(1, len(chosen) * ENTRY_BYTES_MAX // (2 * len(data)))

@@ -107,14 +107,14 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
         """
         self._serve_read(turn, False, lambda view: self._compute_start_window_remaining_s(request.ticket))
 
-    def _compute_start_window_remaining_s(self, ticket: str) -> float:
+    def _compute_start_window_remaining_s(self, call_token: str) -> float:
         now = self._clock.monotonic()
-        if ticket in self._unstarted:
-            self._unstarted.remove(ticket)
-            self._issued_at[ticket] = now
-        if ticket not in self._issued_at:
+        if call_token in self._unstarted:
+            self._unstarted.remove(call_token)
+            self._issued_at[call_token] = now
+        if call_token not in self._issued_at:
             raise SwarmError(ErrorCode.UNAVAILABLE, "this manager has no record of the CSI call yet")
-        left_s = self._issued_at[ticket] + CALL_START_WINDOW_S - now
+        left_s = self._issued_at[call_token] + CALL_START_WINDOW_S - now
         if left_s <= 0:
             raise SwarmError(ErrorCode.PRECONDITION, "the deadline for starting this CSI call has passed")
         return left_s
@@ -125,33 +125,33 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
         answer = evolve(request.answer, text=truncate_status_text(request.answer.text))
         self._commit_report(turn, partial(self._plan_call_result, request.volume, request.ticket, answer))
 
-    def _plan_call_result(self, name: str, ticket: str, call_result: CsiCallResult, view: StoreView) -> Transaction:
+    def _plan_call_result(self, name: str, call_token: str, call_result: CsiCallResult, view: StoreView) -> Transaction:
         volume = view.volumes.of_drivers.get_by_name(name)
-        after = None if volume is None else apply_call_result(volume, ticket, call_result, self._clock.now())
+        after = None if volume is None else apply_call_result(volume, call_token, call_result, self._clock.now())
         return _build_volume_transaction(volume, after)
 
-    def _expire_call(self, name: str, ticket: str) -> None:
+    def _expire_call(self, name: str, call_token: str) -> None:
         """Mark a CSI call as failed if its result was never reported. This happens only once the call can no longer be
         running.
         """
-        if ticket in self._issued_at:
-            left_s = self._issued_at[ticket] + CSI_CALL_EXPIRY_S - self._clock.monotonic()
+        if call_token in self._issued_at:
+            left_s = self._issued_at[call_token] + CSI_CALL_EXPIRY_S - self._clock.monotonic()
             if left_s > 0:  # the call started late
-                self.call_later(left_s, self._expire_call, name, ticket)
+                self.call_later(left_s, self._expire_call, name, call_token)
             else:
-                self.job(self._commit_call_timeout, name, ticket)
+                self.job(self._commit_call_timeout, name, call_token)
 
-    async def _commit_call_timeout(self, name: str, ticket: str) -> None:
+    async def _commit_call_timeout(self, name: str, call_token: str) -> None:
         async def decide(view: StoreView) -> tuple[Transaction, None]:
             volume = view.volumes.of_drivers.get_by_name(name)
             call = None if volume is None else volume.call
             text = "" if call is None else f"no response from {format_node_name(view, call.node_id)}"
-            return self._plan_call_result(name, ticket, CsiCallResult("DEADLINE_EXCEEDED", text), view), None
+            return self._plan_call_result(name, call_token, CsiCallResult("DEADLINE_EXCEEDED", text), view), None
 
         try:
             await self._commit_with_retry(decide, self._node_id)
         except SwarmError:
-            self.call_later(CALL_START_WINDOW_S, self._expire_call, name, ticket)
+            self.call_later(CALL_START_WINDOW_S, self._expire_call, name, call_token)
 
     # --- mounts ----------------------------------------------------------------------------------------------------
     @handles(api.ReportVolumeReleased)

@@ -47,12 +47,12 @@ class WorkPublisherActor(OperatorApiActor, Generic[T]):
         self._sent.pop(node, None)
         sink.on_close(remove_follower)
 
-    def _send_work_list(self, node: NodeId, tasks: T) -> None:
+    def _send_work_list(self, node: NodeId, work_list: T) -> None:
         """Send a subscribed node its work list, unless the node already has that list or has closed its stream."""
-        if node in self._followers and tasks != self._sent.get(node):
+        if node in self._followers and work_list != self._sent.get(node):
             self._sent.pop(node, None)
-            if self._followers[node].offer(tasks):
-                self._sent[node] = tasks
+            if self._followers[node].offer(work_list):
+                self._sent[node] = work_list
 
     def _commit_report(self, turn: Turn[None], decide: Callable[[StoreView], Transaction]) -> None:
         """Commit the changes that result from a report, then reply."""

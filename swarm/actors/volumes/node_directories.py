@@ -54,8 +54,8 @@ ADMISSION_REQUESTS_MAX = 4
 class NodeDirectories:
     """The component that scans, reports and modifies one node's volume directories. It implements `StartGate`."""
 
-    def __init__(self, access: VolumeAccess, managers: ManagerPool, clock: Clock) -> None:
-        self._access = access
+    def __init__(self, volume_access: VolumeAccess, managers: ManagerPool, clock: Clock) -> None:
+        self._access = volume_access
         self._managers = managers
         self._clock = clock
         self._cache = procedures.ScanCache()

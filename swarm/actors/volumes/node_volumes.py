@@ -92,8 +92,8 @@ class NodeVolumes:
         self._work.clear()  # after a crash of the transfer agent, its jobs no longer exist
         async with trio.open_nursery() as nursery:
 
-            def handle_tasks(tasks: VolumeRequests) -> None:
-                self._sync_requests(tasks, nursery)
+            def handle_tasks(requests: VolumeRequests) -> None:
+                self._sync_requests(requests, nursery)
 
             def handle_leader_lost() -> None:
                 if self._directories is not None:
@@ -137,38 +137,42 @@ class NodeVolumes:
                 self._work[task] = trio.CancelScope()
                 nursery.start_soon(self._run_request, task, self._work[task])
 
-    async def _run_request(self, task: VolumeTransferRequest | VolumeMarkerRequest, scope: trio.CancelScope) -> None:
+    async def _run_request(
+        self, volume_request: VolumeTransferRequest | VolumeMarkerRequest, scope: trio.CancelScope
+    ) -> None:
         with scope:
-            if isinstance(task, SupersedeRequest | PromotionRequest | DirectoryDeletionRequest):
-                await self._apply_marker_request(task)
-            elif isinstance(task, VolumeMoveRequest | ReplicationRequest) and not task.source:
-                await self._offer_volume_data(task)
+            if isinstance(volume_request, SupersedeRequest | PromotionRequest | DirectoryDeletionRequest):
+                await self._apply_marker_request(volume_request)
+            elif isinstance(volume_request, VolumeMoveRequest | ReplicationRequest) and not volume_request.source:
+                await self._offer_volume_data(volume_request)
             else:
-                await self._run_transfer_request(task)
+                await self._run_transfer_request(volume_request)
             # The leader resends its list regularly. If this request is still in it, its effect was undone, and it runs
             # again.
-            if isinstance(task, SupersedeRequest | PromotionRequest):
+            if isinstance(volume_request, SupersedeRequest | PromotionRequest):
                 await trio.sleep(RETRY_DELAY_S)
-                if self._work.get(task) is scope:
-                    del self._work[task]
+                if self._work.get(volume_request) is scope:
+                    del self._work[volume_request]
 
-    async def _offer_volume_data(self, task: VolumeMoveRequest | ReplicationRequest) -> None:
+    async def _offer_volume_data(self, volume_request: VolumeMoveRequest | ReplicationRequest) -> None:
         """Allow the target node to fetch the volume's data. The offer is resent to the transfer process periodically,
         because that process may have restarted.
         """
-        _, request = _build_transfer_request(task)
+        _, request = _build_transfer_request(volume_request)
         while True:
             await self._transfers.ask_transfer(request)
             await trio.sleep(RETRY_DELAY_MAX_S)
 
-    async def _clean_up_move(self, task: IncomingVolume) -> None:
+    async def _clean_up_move(self, volume_request: IncomingVolume) -> None:
         """Delete the data that a volume move left behind on this node. If the deletion fails, the next move to this
         node deletes the data.
         """
-        if isinstance(result := await self._transfers.ask_transfer(transfer.CleanUpMove(task.volume)), Failure):
-            log.warning("cannot delete the leftovers of the move of volume %s: %s", task.volume, result.text)
+        if isinstance(
+            result := await self._transfers.ask_transfer(transfer.CleanUpMove(volume_request.volume)), Failure
+        ):
+            log.warning("cannot delete the leftovers of the move of volume %s: %s", volume_request.volume, result.text)
 
-    async def _apply_marker_request(self, task: VolumeMarkerRequest) -> None:
+    async def _apply_marker_request(self, volume_request: VolumeMarkerRequest) -> None:
         """Retry a marker request until it has succeeded and the leader has been notified. A deletion is attempted only
         once.
         """
@@ -177,25 +181,25 @@ class NodeVolumes:
         )
         failures, error = 0, ""
         while True:
-            if not (error and isinstance(task, DirectoryDeletionRequest)):
+            if not (error and isinstance(volume_request, DirectoryDeletionRequest)):
                 try:
-                    await self._directories.apply(task)
+                    await self._directories.apply(volume_request)
                     error = ""
                 except SwarmError as failure:
                     if failure.text != error:
-                        log.warning("volume %s: %s", task.volume, failure.text)
+                        log.warning("volume %s: %s", volume_request.volume, failure.text)
                     error = failure.text
             is_reported = await self._report_result(
-                _build_failure_report(task, error) if error else None, is_error=bool(error)
+                _build_failure_report(volume_request, error) if error else None, is_error=bool(error)
             )
-            if is_reported and (not error or isinstance(task, DirectoryDeletionRequest)):
+            if is_reported and (not error or isinstance(volume_request, DirectoryDeletionRequest)):
                 return
             failures += 1
             await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
 
-    async def _run_transfer_request(self, task: VolumeTransferRequest) -> None:
+    async def _run_transfer_request(self, volume_request: VolumeTransferRequest) -> None:
         """Retry a transfer request until it has succeeded and the leader has been notified."""
-        what, request = _build_transfer_request(task)
+        what, request = _build_transfer_request(volume_request)
         failures, reported = 0, ""
         while True:
             result = await self._attempt_transfer(request)
@@ -208,14 +212,16 @@ class NodeVolumes:
                 log.log(logging.WARNING if error else logging.INFO, "%s: %s", what, error or "done")
             if not error or is_given_up:
                 # The result is final, so only its report is repeated.
-                while not await self._report_result(_build_report(task, result, snapshot_time), is_error=is_given_up):
+                while not await self._report_result(
+                    _build_report(volume_request, result, snapshot_time), is_error=is_given_up
+                ):
                     failures += 1
                     await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
                 if not error:
                     return
                 await trio.sleep(ABORTED_ROUND_DELAY_S)
             elif error != reported and await self._report_result(
-                _build_report(task, result, snapshot_time), is_error=True
+                _build_report(volume_request, result, snapshot_time), is_error=True
             ):
                 reported = error
             failures += 1
@@ -252,26 +258,38 @@ class NodeVolumes:
         return True
 
 
-def _build_transfer_request(task: VolumeTransferRequest) -> tuple[str, TransferRequest[Any]]:
-    """Return a description of `task` for the log, and the corresponding request to send to the transfer process."""
-    match task:
+def _build_transfer_request(volume_request: VolumeTransferRequest) -> tuple[str, TransferRequest[Any]]:
+    """Return a description of `volume_request` for the log, and the corresponding request to send to the transfer process."""
+    match volume_request:
         case VolumeMoveRequest(volume=volume, ticket=token, generation=generation, successor=successor):
-            what, is_final = f"volume {volume}", task.step is VolumeMovePhase.LAST
-            if task.source:
-                return what, transfer.ReceiveVolume(volume, token, task.source, is_final, generation, successor)
-            return what, transfer.SendVolume(volume, token, generation, successor, task.services)
+            what, is_final = f"volume {volume}", volume_request.step is VolumeMovePhase.LAST
+            if volume_request.source:
+                return what, transfer.ReceiveVolume(
+                    volume, token, volume_request.source, is_final, generation, successor
+                )
+            return what, transfer.SendVolume(volume, token, generation, successor, volume_request.services)
         case ReplicationRequest():
-            what = f"copy of {', '.join(task.volumes)}"
-            generations = dict(zip(task.volumes, task.generations, strict=False))
-            if task.source:
-                return what, transfer.ReceiveSnapshot(task.volumes, task.ticket, task.source, task.base, generations)
-            return what, transfer.SendSnapshot(task.volumes, task.ticket, task.target, generations)
+            what = f"copy of {', '.join(volume_request.volumes)}"
+            generations = dict(zip(volume_request.volumes, volume_request.generations, strict=False))
+            if volume_request.source:
+                return what, transfer.ReceiveSnapshot(
+                    volume_request.volumes,
+                    volume_request.ticket,
+                    volume_request.source,
+                    volume_request.base,
+                    generations,
+                )
+            return what, transfer.SendSnapshot(
+                volume_request.volumes, volume_request.ticket, volume_request.target, generations
+            )
         case ReplicaFailoverRequest():
-            what = f"failover of {', '.join(task.volumes)}"
-            return what, transfer.ActivateReplicas(task.volumes, task.moment, task.date, task.successors)
+            what = f"failover of {', '.join(volume_request.volumes)}"
+            return what, transfer.ActivateReplicas(
+                volume_request.volumes, volume_request.moment, volume_request.date, volume_request.successors
+            )
         case VolumeQuarantineRequest():
-            what = f"quarantine of volume {task.volume} as {task.name}"
-            return what, transfer.QuarantineVolume(task.volume, task.name, task.token)
+            what = f"quarantine of volume {volume_request.volume} as {volume_request.name}"
+            return what, transfer.QuarantineVolume(volume_request.volume, volume_request.name, volume_request.token)
 
 
 def _unpack_failure(result: object) -> tuple[str, FailureKind | None]:
@@ -279,27 +297,29 @@ def _unpack_failure(result: object) -> tuple[str, FailureKind | None]:
     return (result.text, result.kind) if isinstance(result, Failure) else ("", None)
 
 
-def _build_report(task: VolumeTransferRequest, result: object, snapshot_time: float) -> Request[None]:
+def _build_report(volume_request: VolumeTransferRequest, result: object, snapshot_time: float) -> Request[None]:
     error, kind = _unpack_failure(result)
-    match task:
+    match volume_request:
         case VolumeMoveRequest():
-            return ReportMoveStepDone(task.volume, task.ticket, task.step, error)
+            return ReportMoveStepDone(volume_request.volume, volume_request.ticket, volume_request.step, error)
         case ReplicationRequest():
             age_s = trio.current_time() - snapshot_time
             paused_s = result.paused_s if isinstance(result, transfer.ReplicaReceived) else 0.0
-            return ReportReplicaStored(task.ticket, age_s, paused_s, error, kind is FailureKind.PAUSE_TOO_LONG)
+            return ReportReplicaStored(
+                volume_request.ticket, age_s, paused_s, error, kind is FailureKind.PAUSE_TOO_LONG
+            )
         case ReplicaFailoverRequest():
-            return ReportReplicaFailover(task.moment, error, kind is FailureKind.REPLICA_GONE)
+            return ReportReplicaFailover(volume_request.moment, error, kind is FailureKind.REPLICA_GONE)
         case VolumeQuarantineRequest():
             name = result.name if isinstance(result, transfer.VolumeQuarantined) else ""
-            return ReportVolumeQuarantined(task.volume, name, error)
+            return ReportVolumeQuarantined(volume_request.volume, name, error)
 
 
-def _build_failure_report(task: VolumeMarkerRequest, error: str) -> ReportVolumeRequestFailed:
-    match task:
+def _build_failure_report(volume_request: VolumeMarkerRequest, error: str) -> ReportVolumeRequestFailed:
+    match volume_request:
         case SupersedeRequest():
-            return ReportVolumeRequestFailed(error, supersession=task)
+            return ReportVolumeRequestFailed(error, supersession=volume_request)
         case PromotionRequest():
-            return ReportVolumeRequestFailed(error, promotion=task)
+            return ReportVolumeRequestFailed(error, promotion=volume_request)
         case DirectoryDeletionRequest():
-            return ReportVolumeRequestFailed(error, deletion=task)
+            return ReportVolumeRequestFailed(error, deletion=volume_request)

@@ -137,17 +137,17 @@ async def test_unreachable_managers_are_listed_in_the_error_and_lose_weight() ->
         except SwarmError:
             continue
     assert connection.node_id == "node-d"
-    connection.release(good=True)
+    connection.release(succeeded=True)
     assert managers.addresses[0] == "d"
 
 
 async def test_working_link_is_reused_and_failed_link_is_closed() -> None:
     managers, links, _ = make_managers("a", "b")
     first = await managers.connect()
-    first.release(good=True)
+    first.release(succeeded=True)
     second = await managers.connect()
     assert second.node_id == first.node_id and len(links.dialled) == 1
-    second.release(good=False)
+    second.release(succeeded=False)
     (link,) = links.links.values()
     assert link.reason == "trying another manager"
 
@@ -155,7 +155,7 @@ async def test_working_link_is_reused_and_failed_link_is_closed() -> None:
 async def test_silent_manager_is_abandoned_although_its_link_is_open() -> None:
     managers, links, _ = make_managers("a", "b")
     first = await managers.connect()
-    first.release(good=True, error=SwarmError(ErrorCode.TIMEOUT, "a heartbeat was not answered"))
+    first.release(succeeded=True, error=SwarmError(ErrorCode.TIMEOUT, "a heartbeat was not answered"))
     (link,) = links.links.values()
     assert link.reason == "trying another manager"
 
@@ -163,16 +163,16 @@ async def test_silent_manager_is_abandoned_although_its_link_is_open() -> None:
 async def test_manager_keeps_its_link_to_a_peer_manager_after_a_failed_session() -> None:
     managers, links, router = make_managers("a")
     router.me = Peer(PeerRole.MANAGER, "me")
-    (await managers.connect()).release(good=False)
-    (await managers.connect()).release(good=False)
+    (await managers.connect()).release(succeeded=False)
+    (await managers.connect()).release(succeeded=False)
     assert links.links["a"].is_open, "Raft uses it, and what is forwarded"
 
 
 async def test_manager_selection_follows_the_weights() -> None:
     managers, _, _ = make_managers("good", "bad")
     for _ in range(10):
-        managers.observe("good", good=True)
-        managers.observe("bad", good=False)
+        managers.observe("good", succeeded=True)
+        managers.observe("bad", succeeded=False)
     drawn = Counter(managers._list_addresses_in_dial_order()[0] for _ in range(2000))
     assert drawn["good"] > 1990
     assert all(len(managers._list_addresses_in_dial_order()) == 2 for _ in range(10))
@@ -180,7 +180,7 @@ async def test_manager_selection_follows_the_weights() -> None:
 
 async def test_address_list_is_updated_from_reported_managers() -> None:
     managers, _, _ = make_managers("old", "kept")
-    managers.observe("kept", good=False)
+    managers.observe("kept", succeeded=False)
     managers.update_managers(
         (
             ManagerAddress(NodeId("1"), "kept"),
@@ -218,11 +218,11 @@ async def test_former_manager_addresses_are_eventually_forgotten() -> None:
 async def test_leader_hint_is_tried_next_and_only_once() -> None:
     managers, links, _ = make_managers("a", "b")
     connection = await managers.connect()
-    connection.release(good=False, error=SwarmError(ErrorCode.NOT_LEADER, "ask the leader", {"leader": "z"}))
+    connection.release(succeeded=False, error=SwarmError(ErrorCode.NOT_LEADER, "ask the leader", {"leader": "z"}))
     connection = await managers.connect()
     assert connection.node_id == "node-z"
     links.down = {"z"}
-    connection.release(good=False)
+    connection.release(succeeded=False)
     connection = await managers.connect()
     assert connection.node_id != "node-z"
 
@@ -232,14 +232,14 @@ async def test_manager_tries_itself_first_then_alternates_with_others() -> None:
     router.me = Peer(PeerRole.MANAGER, "me")
     here = await managers.connect()
     assert here.node_id == "me" and str(here.dispatcher) == "here"
-    here.release(good=False)
+    here.release(succeeded=False)
     other = await managers.connect()
     assert other.node_id == "node-a"
-    other.release(good=False)
+    other.release(succeeded=False)
     assert (await managers.connect()).node_id == "me"
     lonely, _, alone = make_managers()
     alone.me = router.me
-    (await lonely.connect()).release(good=False)
+    (await lonely.connect()).release(succeeded=False)
     assert (await lonely.connect()).node_id == "me"
 
 

@@ -200,8 +200,8 @@ class Connection:
         await self.gone.wait()
         return "the link is gone"
 
-    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
-        self.goods.append(good)
+    def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
+        self.goods.append(succeeded)
 
 
 @define

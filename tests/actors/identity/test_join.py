@@ -121,7 +121,7 @@ async def make_world(scope: Scope) -> World:
 
 async def try_join(world: World, token: str, **settings: object) -> bootstrap.NodeIdentity:
     return await join(
-        world.state, ADDRESS, token, NodeSettings(**settings), dialler=world.dialler, clock=world.clock, entropy=ENTROPY
+        world.state, ADDRESS, token, NodeSettings(**settings), dialer=world.dialler, clock=world.clock, entropy=ENTROPY
     )
 
 
@@ -258,7 +258,7 @@ async def test_join_waits_for_an_election_and_reports_progress(autojump_clock: t
         async with trio.open_nursery() as nursery:
             nursery.start_soon(elect)
             made = await join(
-                world.state, ADDRESS, world.cluster.tokens.worker, NodeSettings(), dialler=world.dialler,
+                world.state, ADDRESS, world.cluster.tokens.worker, NodeSettings(), dialer=world.dialler,
                 clock=world.clock, entropy=ENTROPY, progress=said.append,
             )  # fmt: skip
         assert made.node.role is Role.WORKER
@@ -315,7 +315,7 @@ async def test_join_error_points_to_a_wrong_clock(autojump_clock: trio.testing.M
         behind = SetClock(NOW - 86400)
         with pytest.raises(SwarmError, match="clock"):
             await join(
-                world.state, ADDRESS, world.cluster.tokens.worker, NodeSettings(), dialler=world.dialler,
+                world.state, ADDRESS, world.cluster.tokens.worker, NodeSettings(), dialer=world.dialler,
                 clock=behind, entropy=ENTROPY,
             )  # fmt: skip
         assert world.state.credentials() is None
@@ -328,11 +328,11 @@ async def test_node_offline_for_months_renews_its_expired_certificate(autojump_c
         assert check_certificate_expiry(made.credentials, world.clock) is None
         world.clock.at = NOW + 200 * 86400
         assert check_certificate_expiry(made.credentials, world.clock) is not None
-        fresh = await renew_expired(world.state, (ADDRESS,), dialler=world.dialler, clock=world.clock)
+        fresh = await renew_expired(world.state, (ADDRESS,), dialer=world.dialler, clock=world.clock)
         assert check_certificate_expiry(fresh, world.clock) is None
         assert world.state.require_credentials() == fresh and fresh.key_pem == made.credentials.key_pem
         world.dialler.unreachable = True
         with pytest.raises(SwarmError, match=r"no manager could renew it.*connection refused"):
-            await renew_expired(world.state, (ADDRESS,), dialler=world.dialler, clock=world.clock)
+            await renew_expired(world.state, (ADDRESS,), dialer=world.dialler, clock=world.clock)
         with pytest.raises(SwarmError, match="no manager addresses are known"):
-            await renew_expired(world.state, (), dialler=world.dialler, clock=world.clock)
+            await renew_expired(world.state, (), dialer=world.dialler, clock=world.clock)

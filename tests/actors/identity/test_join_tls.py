@@ -130,7 +130,7 @@ async def open_dialer() -> AsyncIterator[Dialler]:
 
 
 async def do_join(here: Manager, dialler: Dialler, state: StateDir, token: str) -> NodeIdentity:
-    return await join(state, here.address, token, NodeSettings(), dialler=dialler, clock=CLOCK, entropy=ENTROPY)
+    return await join(state, here.address, token, NodeSettings(), dialer=dialler, clock=CLOCK, entropy=ENTROPY)
 
 
 @pytest.mark.parametrize("role", list(Role))
@@ -182,12 +182,12 @@ async def test_certificate_expired_in_real_time_is_renewed() -> None:
         state = StateDir(MemoryFiles())
         behind = ShiftedClock(-3 * 3600.0)
         made = await join(
-            state, here.address, here.cluster.tokens.worker, NodeSettings(), dialler=dialler, clock=behind,
+            state, here.address, here.cluster.tokens.worker, NodeSettings(), dialer=dialler, clock=behind,
             entropy=ENTROPY,
         )  # fmt: skip
         here.clock.by_s = 0.0
         assert parse_peer(made.credentials.certificate_pem).expires_at < time.time()
-        fresh = await renew_expired(state, (here.address,), dialler=dialler, clock=CLOCK)
+        fresh = await renew_expired(state, (here.address,), dialer=dialler, clock=CLOCK)
         peer = parse_peer(fresh.certificate_pem)
         assert peer.node_id == made.node.node_id and peer.role is PeerRole.WORKER and peer.expires_at > time.time()
         dialler.net.set_credentials(fresh)

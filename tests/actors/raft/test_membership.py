@@ -28,8 +28,8 @@ async def add_actor(node: Node, scope: Scope) -> None:
             node.raft,
             dialler,
             entropy,
-            name_of=lambda id: f"m{id[4:]}",
-            is_wanted=lambda id: id not in node.board.demoted,
+            get_node_name=lambda id: f"m{id[4:]}",
+            may_join=lambda id: id not in node.board.demoted,
         ),
     )
 

@@ -144,8 +144,8 @@ class CsiControllerCalls:
     for each call.
     """
 
-    def __init__(self, drivers: CsiPlugins, ask_leader: LeaderRequestSender) -> None:
-        self._drivers = drivers
+    def __init__(self, plugins: CsiPlugins, ask_leader: LeaderRequestSender) -> None:
+        self._drivers = plugins
         self._ask_leader = ask_leader
         self._in_flight: dict[str, trio.CancelScope] = {}
         """The cancel scope of each call in progress, keyed by the call's ticket."""
@@ -160,12 +160,14 @@ class CsiControllerCalls:
                 self._in_flight[ticket] = trio.CancelScope()
                 nursery.start_soon(self._run_and_report_call, ticket, task, self._in_flight[ticket])
 
-    async def _run_and_report_call(self, ticket: str, assignment: api.CsiAssignment, scope: trio.CancelScope) -> None:
+    async def _run_and_report_call(
+        self, call_token: str, assignment: api.CsiAssignment, scope: trio.CancelScope
+    ) -> None:
         """Make a CSI controller call if the leader permits it, then report the result. Retry the report until a leader
         has received it.
         """
         with scope:
-            if not await self._request_permission(assignment, ticket):
+            if not await self._request_permission(assignment, call_token):
                 # An earlier run of this daemon may have started the call. The leader abandons it once it has certainly
                 # finished.
                 return
@@ -180,7 +182,7 @@ class CsiControllerCalls:
                 )
             while True:
                 try:
-                    await self._ask_leader(api.ReportCsiResult(assignment.volume.id, ticket, answer))
+                    await self._ask_leader(api.ReportCsiResult(assignment.volume.id, call_token, answer))
                     return
                 except SwarmError as error:
                     log.info(
@@ -188,11 +190,11 @@ class CsiControllerCalls:
                     )
                     await trio.sleep(LEADER_RETRY_DELAY_S)
 
-    async def _request_permission(self, assignment: api.CsiAssignment, ticket: str) -> bool:
+    async def _request_permission(self, assignment: api.CsiAssignment, call_token: str) -> bool:
         while True:
             asked_at = trio.current_time()
             try:
-                left_s = await self._ask_leader(api.StartCsiCall(assignment.volume.id, ticket))
+                left_s = await self._ask_leader(api.StartCsiCall(assignment.volume.id, call_token))
                 # Count the permitted time from before the request, so that a late reply cannot extend it.
                 return trio.current_time() < asked_at + left_s
             except SwarmError as error:

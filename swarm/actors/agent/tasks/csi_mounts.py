@@ -190,8 +190,8 @@ class CsiMounter:
         spec = evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime))
         return evolve(workload, spec=spec, volume_dirs=tuple(paths.values()))
 
-    async def _ensure_mounted(self, use: VolumeUse, workload: Workload) -> str:
-        task = await self._wait_until_attached(use, workload.task_id)
+    async def _ensure_mounted(self, volume_use: VolumeUse, workload: Workload) -> str:
+        task = await self._wait_until_attached(volume_use, workload.task_id)
         try:
             place = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
             async with self._locks[place.directory]:
@@ -204,11 +204,11 @@ class CsiMounter:
             ) from None
         return place.data
 
-    async def _wait_until_attached(self, use: VolumeUse, task_id: TaskId) -> api.CsiAssignment:
+    async def _wait_until_attached(self, volume_use: VolumeUse, task_id: TaskId) -> api.CsiAssignment:
         with trio.move_on_after(ATTACH_WAIT_S):
-            while self._find_attachment(use) is None:
+            while self._find_attachment(volume_use) is None:
                 await self._updated.wait()
-        found, (source, _) = self._find_attachment(use), use
+        found, (source, _) = self._find_attachment(volume_use), volume_use
         name = source if found is None else found.volume.id
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
@@ -217,14 +217,14 @@ class CsiMounter:
                 f"waiting for a manager to confirm that volume {name} is attached: {error.text}"
             ) from None
         # Look the volume up again, since new instructions may have arrived during the request.
-        found = self._find_attachment(use)
+        found = self._find_attachment(volume_use)
         if text or found is None:
             raise TemporaryError(text or f"volume {name} is about to be mounted")
         return found
 
-    def _find_attachment(self, use: VolumeUse) -> api.CsiAssignment | None:
+    def _find_attachment(self, volume_use: VolumeUse) -> api.CsiAssignment | None:
         attached = () if self._tasks is None else self._tasks.attached
-        return next((task for task in attached if task.volume.matches_source(*use)), None)
+        return next((task for task in attached if task.volume.matches_source(*volume_use)), None)
 
     async def _unmount_unused(self, nursery: trio.Nursery) -> None:
         """Unmount unused volumes as they appear. Each volume is handled independently of the others."""

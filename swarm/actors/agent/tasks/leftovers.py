@@ -117,25 +117,25 @@ class StrayReaper:
         self.note = note or ""
 
 
-async def list_tasks_with_resources(keeper: Executor | TaskFileManager) -> frozenset[TaskId]:
-    """Return the IDs of all tasks for which `keeper` holds resources, retrying until it responds."""
+async def list_tasks_with_resources(resource_owner: Executor | TaskFileManager) -> frozenset[TaskId]:
+    """Return the IDs of all tasks for which `resource_owner` holds resources, retrying until it responds."""
     reported = ""
     while True:
         try:
-            return await keeper.known_tasks()
+            return await resource_owner.known_tasks()
         except ExecutorError as error:
             if reported != str(error):  # Log each error once, or a host without an engine would repeat it forever.
                 reported = str(error)
-                log.info("cannot list tasks to check for leftovers (%s): %s", keeper.kind, reported)
+                log.info("cannot list tasks to check for leftovers (%s): %s", resource_owner.kind, reported)
             await trio.sleep(RUNTIME_RETRY_DELAY_S)
 
 
-async def discard_leftovers(keeper: Executor | TaskFileManager, id: TaskId) -> None:
-    """Delete the resources that `keeper` holds for a task, retrying until that succeeds."""
+async def discard_leftovers(resource_owner: Executor | TaskFileManager, id: TaskId) -> None:
+    """Delete the resources that `resource_owner` holds for a task, retrying until that succeeds."""
     log.info("removing the leftovers of task %s: it is not assigned to this node", id)
     while True:
         try:
-            return await keeper.discard(id)
+            return await resource_owner.discard(id)
         except ExecutorError as error:
             log.warning("could not finish cleaning up task %s, will retry: %s", id, error)
             await trio.sleep(RUNTIME_RETRY_DELAY_S)

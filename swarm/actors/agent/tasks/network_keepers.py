@@ -63,8 +63,8 @@ class NetworkKeeper:
         self,
         node_id: NodeId,
         networking: Networking | None,
-        server: NameServer | None,
-        address_of: ResolveHost,
+        name_server: NameServer | None,
+        resolve_host: ResolveHost,
         entropy: Entropy,
         underlay: Underlay,
         pollers: PollingClientTracker | None = None,
@@ -76,8 +76,8 @@ class NetworkKeeper:
         """The executor's networking support, or None if no executor supports networking. If None, the `networks` actor
         is not started.
         """
-        self._server = server
-        self._address_of = address_of
+        self._server = name_server
+        self._address_of = resolve_host
         self._entropy = entropy
         self._underlay = underlay
         self.table = NameTable()
@@ -204,13 +204,13 @@ class NetworkKeeper:
 
 
 class MeshKeeper:
-    """The agent's interface to the routing mesh of one node. `plane` is None on hosts that cannot serve published ports."""
+    """The agent's interface to the routing mesh of one node. `data_plane` is None on hosts that cannot serve published ports."""
 
     def __init__(
         self,
         node_id: NodeId,
-        plane: DataPlane | None,
-        address_of: ResolveHost,
+        data_plane: DataPlane | None,
+        resolve_host: ResolveHost,
         entropy: Entropy,
         underlay: Underlay,
         refresh_description: Callable[[], None],
@@ -218,8 +218,8 @@ class MeshKeeper:
         """Initialize the keeper. `refresh_description` is called to send the managers a new description of this node."""
         self._make = (
             None
-            if plane is None
-            else partial(Mesh, node_id, plane, address_of, MeshTable(), entropy, underlay, refresh_description)
+            if data_plane is None
+            else partial(Mesh, node_id, data_plane, resolve_host, MeshTable(), entropy, underlay, refresh_description)
         )
         self._actor: Ref | None = None
 

@@ -113,7 +113,7 @@ class AgentTasks:
     def __init__(
         self,
         store: TaskStore,
-        workload_of: Callable[[StoredTask], Workload],
+        build_workload: Callable[[StoredTask], Workload],
         on_write_failure: Callable[[], None],
     ) -> None:
         self.known: dict[TaskId, KnownTask] = {}
@@ -122,7 +122,7 @@ class AgentTasks:
         while this attribute is None.
         """
         self._record = PersistedTasks(store)
-        self.workload_of = workload_of
+        self.workload_of = build_workload
         self._fell_behind = on_write_failure
         self._specs = NodeSpecCache()
         """The service specs received in this session. Each task also keeps its own spec."""

@@ -107,11 +107,11 @@ class ListResponseCache(Generic[T]):
         return evolve(response, body=self._stream_and_cache(items, response.body))
 
     async def _stream_and_cache(
-        self, items: Sequence[T], parts: AsyncGenerator[bytes, None]
+        self, items: Sequence[T], chunks: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
         held, size = list[bytes](), 0
-        async with aclosing(parts):
-            async for part in parts:
+        async with aclosing(chunks):
+            async for part in chunks:
                 size += len(part)
                 if size <= CACHED_BYTES_MAX:
                     held.append(part)

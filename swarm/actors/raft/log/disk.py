@@ -27,17 +27,17 @@ class RaftLogWriter:
     def __init__(
         self,
         store: LogStore,
-        offer: Callable[[tuple[Ready, ...]], bool],
-        tell: Callable[[tuple[Ready, ...]], Awaitable[None]],
+        try_notify_written: Callable[[tuple[Ready, ...]], bool],
+        notify_written: Callable[[tuple[Ready, ...]], Awaitable[None]],
         on_write_failed: Callable[[str], Awaitable[None]],
         on_flushed: Callable[[float], None] = lambda seconds: None,
     ) -> None:
         self._store = store
-        self._offer_written = offer
+        self._offer_written = try_notify_written
         """The callback that reports `Ready` objects, in order, once they are durable. It is called outside any Trio
-        task. It returns False if the member's mailbox is full, in which case `tell` is used instead.
+        task. It returns False if the member's mailbox is full, in which case `_tell_written` is used instead.
         """
-        self._tell_written = tell
+        self._tell_written = notify_written
         self._on_write_failed = on_write_failed
         """The callback that the job runs after a failed write, before it retries."""
         self._on_flushed = on_flushed

@@ -58,13 +58,13 @@ class StoreFeed:
         self,
         raft: Raft,
         disk: LogStore,
-        host: OwningActor,
+        owner: OwningActor,
         proposals: PendingProposals,
         saved_snapshot: RaftSnapshot | None = None,
     ) -> None:
         self._raft = raft
         self._disk = disk
-        self._host = host
+        self._host = owner
         self._proposals = proposals
         self._store: Ref | None = None
         self._refilling = False

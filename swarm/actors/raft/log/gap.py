@@ -23,10 +23,10 @@ LOG_GAP_MESSAGES = {
 class RaftLogGapTracker:
     """The tracker of lost entries in one member's log. Use it only from the member's turns."""
 
-    def __init__(self, raft: Raft, disk: LogStore, host: OwningActor, recovered: RecoveredLog) -> None:
+    def __init__(self, raft: Raft, disk: LogStore, owner: OwningActor, recovered: RecoveredLog) -> None:
         self._raft = raft
         self._disk = disk
-        self._host = host
+        self._host = owner
         self.kind = recovered.gap
         """Whether entries were possibly or certainly lost. NONE once the log is complete again."""
         self._differs_at = 0

@@ -74,10 +74,10 @@ class RaftSnapshotter:
     of modifying fields.
     """
 
-    def __init__(self, raft: Raft, disk: LogStore, host: OwningActor, feed: StoreFeed) -> None:
+    def __init__(self, raft: Raft, disk: LogStore, owner: OwningActor, feed: StoreFeed) -> None:
         self._raft = raft
         self._disk = disk
-        self._host = host
+        self._host = owner
         self._feed = feed
         self.settings = RaftSettings()
         self._busy = False
