@@ -104,10 +104,10 @@ def _build_fields(details: NetworkDetails) -> Iterable[tuple[str, str]]:
     yield "Internal", "yes: containers cannot reach anything outside" if network.is_internal else ""
     yield (
         "Attachable",
-        f"yes: on every node, docker run --network swarm-{network.number}" if network.is_attachable else "",
+        f"yes: use `docker run --network swarm-{network.number}` on any node" if network.is_attachable else "",
     )
     yield "MTU", str(network.mtu or "")
-    always = "; nodes without WireGuard run none of its tasks" if network.is_encrypted else ""
+    always = "; nodes without WireGuard cannot run tasks on this network" if network.is_encrypted else ""
     yield "Encryption", details.encryption + always
     yield "Port", f"{network.port}/udp between nodes" if network.port else ""
     yield "Labels", ", ".join(listing.format_labels(network.labels))

@@ -67,7 +67,8 @@ def update(
     """Store a new version of a secret or config, and wait until all services that use it have updated their tasks."""
     if file is None and not label_add and not label_rm:
         exit_with_usage_error(
-            f"nothing to change: write swarm {kind.value} update {name} FILE, or - for standard input"
+            f"nothing to change: run `swarm {kind.value} update {name} FILE`, where FILE is a path or - for "
+            "standard input"
         )
     with report_usage_errors():
         labels = parse_pairs(label_add, "--label-add")
@@ -85,14 +86,14 @@ def update(
 def _describe_update_result(result: UpdateFileResult) -> str:
     """Describe the result of an update in one line."""
     number, names = result.file.number, ", ".join(service.spec.name for service in result.services)
-    what = f"{result.file.kind.value} {result.file.name}"
+    subject = f"{result.file.kind.value} {result.file.name}"
     if result.is_new:
-        todo = f"updating the services that use it: {names}" if names else "no service needs an update"
-        return f"{what} has version {number} now; {todo}"
+        next_step = f"updating the services that use it: {names}" if names else "no service needs an update"
+        return f"{subject} has version {number} now; {next_step}"
     if names:
-        todo = f"updating the services that do not fully have it yet: {names}"
-        return f"{what} has this content already (version {number}); {todo}"
-    return f"nothing to change: {what} has this content already (version {number})"
+        next_step = f"updating the services that do not fully use this version yet: {names}"
+        return f"{subject} has this content already (version {number}); {next_step}"
+    return f"nothing to change: {subject} has this content already (version {number})"
 
 
 def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
@@ -118,7 +119,7 @@ def _read_content(kind: FileKind, name: str, file: str) -> bytes:
                 f"{file}: {describe_read_error(error)}", ExitCode.USAGE, "FILE is a path, or - for standard input"
             )
     if len(data) > bytes_max:
-        exit_with_usage_error(f"{kind.value} {name} would have more than {bytes_max} bytes, the maximum allowed")
+        exit_with_usage_error(f"{kind.value} {name} is too large: the maximum size is {bytes_max} bytes")
     warn_about_trailing_newline(kind, name, data)
     return data
 
@@ -129,7 +130,10 @@ def warn_about_trailing_newline(kind: FileKind, name: str, data: bytes) -> None:
     A trailing newline makes a password invalid. Multi-line keys need the newline, so they cause no warning.
     """
     if kind is FileKind.SECRET and data.find(b"\n") == len(data) - 1 >= 0:
-        output.note(f"warning: secret {name} ends with a newline, as added by editors and echo; printf %s omits it")
+        output.note(
+            f"warning: secret {name} ends with a newline, which editors and `echo` add; use `printf %s` to omit "
+            "the newline"
+        )
 
 
 def _prompt_for_content(kind: FileKind, name: str) -> bytes:

@@ -164,19 +164,19 @@ def format_node_notes(views: Sequence[NodeView]) -> tuple[str, ...]:
     names = Counter(view.node.description.hostname for view in views)
     notes = [
         f"note: {count} nodes are named {hostname}; other commands add part of the ID to tell them apart. To "
-        "rename one: swarm stop, then swarm up --hostname NAME"
+        "rename a node, run `swarm stop` and then `swarm up --hostname NAME` on it"
         for hostname, count in names.items()
         if hostname and count > 1
     ]
     descriptions = [view.node.description for view in views if view.node.number]
     notes += [
-        f"note: {each.hostname} cannot run tasks with {what}: {why}"
-        for each in descriptions
-        for what, why in iter_missing_features(each)
+        f"note: {description.hostname} cannot run tasks with {features}: {reason}"
+        for description in descriptions
+        for features, reason in iter_missing_features(description)
     ]
-    on_networks = [each for each in descriptions if NETWORK_PLUGIN in each.plugins]
-    without = [each.hostname for each in on_networks if TUNNEL_PLUGIN not in each.plugins]
-    slow = [each.hostname for each in on_networks if SLOW_TUNNEL_PLUGIN in each.plugins]
+    on_networks = [description for description in descriptions if NETWORK_PLUGIN in description.plugins]
+    without = [description.hostname for description in on_networks if TUNNEL_PLUGIN not in description.plugins]
+    slow = [description.hostname for description in on_networks if SLOW_TUNNEL_PLUGIN in description.plugins]
     if without:
         notes.append(f"note: network traffic to and from these nodes is not encrypted: {', '.join(without)}")
     if slow:

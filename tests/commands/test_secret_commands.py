@@ -129,7 +129,7 @@ def test_invalid_content_source_sends_no_request(tmp_path: Path, capsys: pytest.
     daemon = Daemon("")
     for file, words in (
         (str(tmp_path / "none"), "No such file"),
-        ("/dev/zero", "more than 511999 bytes"),
+        ("/dev/zero", "the maximum size is 511999 bytes"),
         ("a\0b", "null"),
     ):
         with pytest.raises(SystemExit) as end:
@@ -150,7 +150,7 @@ def test_invalid_content_source_sends_no_request(tmp_path: Path, capsys: pytest.
         (UpdateFileResult(VIEW, True), "has version 3 now; no service needs an update"),
         (
             UpdateFileResult(VIEW, False, (service("a"),)),
-            "already (version 3); updating the services that do not fully have it yet: a",
+            "already (version 3); updating the services that do not fully use this version yet: a",
         ),
         (UpdateFileResult(VIEW, False), "nothing to change: secret key has this content already (version 3)"),
     ],

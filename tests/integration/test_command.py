@@ -230,6 +230,6 @@ def test_interrupting_follow_is_silent_and_interrupting_wait_gives_a_hint(shared
     code, told = run_and_interrupt(shared, *never, after="no suitable node")
     assert (code, told) == (
         3,
-        "no longer waiting: the update of never continues; swarm svc ps never shows its progress\n",
+        "no longer waiting: the update of never continues; run `swarm svc ps never` to see the progress\n",
     )
     shared.run("svc", "rm", "said", "never", node="m")

@@ -163,7 +163,7 @@ def test_docker_clients_of_a_manager_reach_containers_of_other_nodes(cluster: Lo
 def test_invalid_exec_and_cp_requests_are_rejected(cluster: LocalCluster) -> None:
     assert b"there is no service or task 'nobody'" in run(cluster, "exec", "nobody", "true")[2]
     assert b"is not a terminal" in run(cluster, "exec", "-it", "web", "true")[2]
-    assert run(cluster, "cp", "web:/nowhere", ".") == (1, b"", b"error: there is no /nowhere in web\n")
+    assert run(cluster, "cp", "web:/nowhere", ".") == (1, b"", b"error: /nowhere does not exist in web\n")
 
 
 def test_cp_without_target_path_uses_the_process_working_directory(cluster: LocalCluster, tmp_path: Path) -> None:

@@ -57,7 +57,7 @@ def rotate_root(
     if view.rotation is not None and users:
         output.note(
             f"the logins and invitations of these users expire with the old root: {', '.join(users)}; when the "
-            "rotation is complete, run swarm user invite NAME --revoke on a manager for each of them"
+            "rotation is complete, run `swarm user invite NAME --revoke` on a manager for each user"
         )
     if view.rotation is None:
         output.note(f"this certificate is already the cluster's root CA; its key is {_describe_key_location(view)}")
@@ -99,9 +99,11 @@ def _wait_for_rotation(context: Context, wait: WaitOptions) -> RootView:
                 return last
     except TimeoutError:
         display.end()
-        why = "" if last is None or last.rotation is None else f": {describe_progress(last.rotation)}"
+        progress_note = "" if last is None or last.rotation is None else f": {describe_progress(last.rotation)}"
         exit_with_error(
-            f"the root rotation did not finish within {wait.timeout_s:g} s{why}", ExitCode.NOT_CONVERGED, _PROGRESS_HINT
+            f"the root rotation did not finish within {wait.timeout_s:g} s{progress_note}",
+            ExitCode.NOT_CONVERGED,
+            _PROGRESS_HINT,
         )
     except KeyboardInterrupt:
         display.end()
@@ -109,7 +111,7 @@ def _wait_for_rotation(context: Context, wait: WaitOptions) -> RootView:
     raise AssertionError("the stream must not end before the root rotation is complete")
 
 
-_PROGRESS_HINT = "swarm ca show lists the nodes that are still pending"
+_PROGRESS_HINT = "run `swarm ca show` to list the nodes that are still pending"
 
 
 def describe_progress(rotation: RotationView) -> str:
@@ -118,8 +120,8 @@ def describe_progress(rotation: RotationView) -> str:
     named = [_describe_pending_node(one) for one in rotation.waiting_for[:NAMES_SHOWN_MAX]]
     if behind > len(named):
         named.append(f"{behind - len(named)} more")
-    waits = f"; waiting for {', '.join(named)}" if behind else ""
-    return f"{rotation.moved} of {rotation.nodes} nodes have moved to the new root{waits}"
+    pending_note = f"; waiting for {', '.join(named)}" if behind else ""
+    return f"{rotation.moved} of {rotation.nodes} nodes have moved to the new root{pending_note}"
 
 
 def _describe_pending_node(node: UnrotatedNode) -> str:

@@ -77,7 +77,8 @@ def _parse_flag(text: str) -> _ExternalCaFlag:
         name, sign, value = part.partition("=")
         if not sign or name not in ("protocol", "url", "cacert") or name in given:
             exit_with_usage_error(
-                f"--external-ca {text!r}: {part!r} is not one of protocol=cfssl, url=URL, cacert=FILE, or is repeated"
+                f"--external-ca {text!r}: {part!r} is an unknown or repeated field; the valid fields are "
+                "protocol=cfssl, url=URL and cacert=FILE"
             )
         given[name] = value
     if given.get("protocol", "cfssl") != "cfssl":

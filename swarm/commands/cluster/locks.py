@@ -39,7 +39,8 @@ def show_unlock_key(context: Context, rotate: bool) -> None:
     view = context.ask(GetUnlockKey(rotate=True)) if rotate else _fetch_unlock_key(context)
     if not view.key:
         exit_with_error(
-            "managers are not locked, so there is no unlock key", hint="swarm cluster update --autolock locks them"
+            "managers are not locked, so there is no unlock key",
+            hint="run `swarm cluster update --autolock` to lock the managers",
         )
     if rotate:
         output.note(
@@ -92,7 +93,8 @@ def unlock(context: Context, source: str | None) -> None:
     if state != READY_STATE:
         output.note(f"the manager is not ready yet: {state}")
         output.note(
-            "hint: if too few managers are running, unlock the others too; swarm status shows when this one is ready"
+            "hint: if too few managers are running, unlock the others too; run `swarm status` to check whether "
+            "this manager is ready"
         )
 
 

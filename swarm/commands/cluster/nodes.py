@@ -112,7 +112,10 @@ def _build_fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
     yield "Devices", ", ".join(description.devices)
     yield "Refuses", ", ".join(sorted({*node.spec.refuses, *description.refuses}))
     yield "Runs", ", ".join(description.executors)
-    yield "Takes no tasks with", "; ".join(f"{what}: {why}" for what, why in iter_missing_features(description))
+    yield (
+        "Cannot run tasks with",
+        "; ".join(f"{features}: {reason}" for features, reason in iter_missing_features(description)),
+    )
     yield "Engine", description.engine_version
     yield "Engine labels", ", ".join(listing.format_labels(description.engine_labels))
 
@@ -283,7 +286,7 @@ def fence(context: Context, name: str, is_sure: bool, now: float) -> None:
     host = _get_display_name(node)
     if not is_sure and node.status.state is NodeState.DOWN:
         if not sys.stdin.isatty():
-            exit_with_usage_error(f"is {host} off? Add --yes to confirm without a prompt")
+            exit_with_usage_error(f"cannot prompt without a terminal: add --yes to confirm that {host} is powered off")
         for text in describe_node_volumes(context, node.id, now):
             output.note(f"volume data on this node: {text}")
         if not typer.confirm(f"If {host} is still running, its tasks will run twice. Is the machine off?", err=True):

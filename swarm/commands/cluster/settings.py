@@ -45,7 +45,7 @@ def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
     if settings.address_pools:
         prefix = settings.subnet_prefix or CUSTOM_POOL_PREFIX
         yield "Network addresses", f"subnets of /{prefix} from {', '.join(settings.address_pools)}"
-    yield "Managers", "locked: they need the unlock key after a restart" if settings.autolock else "not locked"
+    yield "Managers", "locked: each manager needs the unlock key after a restart" if settings.autolock else "not locked"
     yield "Rebalance", "auto: tasks move to nodes that become available later" if settings.rebalances else "off"
     yield "Removed nodes", str(len(cluster.removed_nodes))
 
@@ -53,7 +53,7 @@ def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
 def update(context: Context, flag_values: dict[str, Any]) -> None:
     """Apply the given changes, and show the result."""
     if not flag_values:
-        exit_with_usage_error("nothing to change: swarm cluster update --help lists what can be set")
+        exit_with_usage_error("nothing to change: run `swarm cluster update --help` to list the settings")
     values = {name: _parse_setting_value(name, value) for name, value in flag_values.items()}
 
     def build_request() -> UpdateClusterSettings:

@@ -38,13 +38,13 @@ def show_token(context: Context, role: Role, rotate: bool, uses: int | None, exp
 
 def _create_limited_token(context: Context, role: Role, uses: int | None, expires: str | None) -> None:
     expires_s = DEFAULT_TOKEN_LIFETIME_S if expires is None else parse_duration_flag("--expires", expires)
-    made = context.ask(CreateToken(role, expires_s, uses))
+    created = context.ask(CreateToken(role, expires_s, uses))
     machines = "any number of machines" if uses is None else output.format_count(uses, "machine")
     output.note(
-        f"the token is valid for {machines} until {output.format_time(made.limits.expires_at)}; it will not be "
+        f"the token is valid for {machines} until {output.format_time(created.limits.expires_at)}; it will not be "
         "shown again"
     )
-    context.show(made, [made.token], lambda: _print_instructions(role, made.token, made.address))
+    context.show(created, [created.token], lambda: _print_instructions(role, created.token, created.address))
 
 
 def _print_instructions(role: Role, token: str, address: str) -> None:

@@ -236,7 +236,9 @@ def _get_root_node_hint(error: SwarmError) -> str:
     """
     own, asked = default_state_dir(), getattr(error, "path", "")
     if asked == str(own / SOCKET_NAME) and own != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
-        return "root runs a node on this machine, or did so earlier: run the command as root to reach that node"
+        return (
+            "this machine has a node state directory that belongs to root: run the command as root to reach that node"
+        )
     return ""
 
 

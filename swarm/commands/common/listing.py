@@ -117,7 +117,7 @@ def _fill_template(template: str, columns: Sequence[str], row: Sequence[str]) ->
         cell = folded.get(name, folded.get(_DOCKER_COLUMN_ALIASES.get(name, "")))
         if cell is None:
             raise ValueError(
-                f"--format: {match[0]} is not a column: use {', '.join(f'{{{{.{each}}}}}' for each in columns)}"
+                f"--format: {match[0]} is not a column: use {', '.join(f'{{{{.{column}}}}}' for column in columns)}"
             )
         return json.dumps(cell, ensure_ascii=False) if as_json else cell
 

@@ -173,7 +173,7 @@ def wait_for_service(context: Context, service: Service, wait: WaitOptions, remo
         name = service.spec.name
         _print_log_tail(context, it.progress.failed_task)
         advice = "" if it.progress.failed_task else _fetch_placement_advice(context, service)
-        hint = f"the cluster keeps trying; see swarm svc why {name}, or wait longer with --timeout 10m"
+        hint = f"the cluster keeps trying; see `swarm svc why {name}`, or wait longer with --timeout 10m"
         hint = f"to place it: {advice}\n{hint}" if advice else hint
         exit_with_error(f"{name} has not converged: {it.progress.hopeless}", ExitCode.FAILED, hint)
 
@@ -206,9 +206,9 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
             if last.failed and not removal:
                 display.end()
                 _print_log_tail(context, last.failed_task)
-                why = "" if last.last_error in last.text else f"; the last task {last.last_error}"
-                back = f"swarm svc rollback {name} undoes the update" if last.can_return else ""
-                exit_with_error(f"{name} failed: {last.text}{why}", ExitCode.FAILED, back)
+                task_error = "" if last.last_error in last.text else f"; the last task {last.last_error}"
+                rollback_hint = f"run `swarm svc rollback {name}` to undo the update" if last.can_return else ""
+                exit_with_error(f"{name} failed: {last.text}{task_error}", ExitCode.FAILED, rollback_hint)
             if last.hopeless:
                 display.end()
                 raise _ServiceStalled(last)
@@ -217,7 +217,7 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
     except TimeoutError:
         display.end()
         waited = _format_service_progress(name, last, removal) if last is not None else f"{name}: no status yet"
-        hint = f"see swarm svc why {name}; the cluster keeps trying"
+        hint = f"see `swarm svc why {name}`; the cluster keeps trying"
         _print_log_tail(context, last.failed_task if last is not None else TaskId(""))
         exit_with_error(f"not converged after {wait.timeout_s:g} s: {waited}", ExitCode.NOT_CONVERGED, hint)
     except KeyboardInterrupt:
@@ -227,7 +227,7 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
             exit_after_interrupt(
                 f"the removal of {name} continues", f"run `{tasks}` to list the tasks that have not stopped yet"
             )
-        exit_after_interrupt(f"the update of {name} continues", f"swarm svc ps {name} shows its progress")
+        exit_after_interrupt(f"the update of {name} continues", f"run `swarm svc ps {name}` to see the progress")
     display.end()
     output.warn(last.notes if last is not None else ())
     if last is not None and last.removed and not removal:
@@ -336,11 +336,13 @@ def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:
         display.end()
         remaining = _format_remaining_count(last) if last is not None else "all tasks"
         exit_with_error(
-            f"{name} not drained after {wait.timeout_s:g} s: {remaining} still there", ExitCode.NOT_CONVERGED
+            f"{name} not drained after {wait.timeout_s:g} s: {remaining} still on the node", ExitCode.NOT_CONVERGED
         )
     except KeyboardInterrupt:
         display.end()
-        exit_after_interrupt(f"the drain of {name} continues", f"swarm node inspect {name} shows what still runs there")
+        exit_after_interrupt(
+            f"the drain of {name} continues", f"run `swarm node inspect {name}` to see what still runs on the node"
+        )
     display.end()
     if last is not None:
         output.warn(last.left_behind)

@@ -251,7 +251,8 @@ def parse_file_mode(element: ComposeValue) -> int | None:
         return mode
     if _is_plausible_mode(int(text, 8)):
         element.warn(
-            f"{text} without a leading zero is the mode 0{mode:o}, as in Docker: write 0{text} if you meant octal"
+            f"{text} has no leading zero, so it is read as decimal (mode 0{mode:o}), as in Docker: write "
+            f"0{text} if you meant octal"
         )
     return mode
 

@@ -28,8 +28,8 @@ def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue)
     else:
         zone = f"times are in UTC; for another time zone, use {SCHEDULE_KEY} with a time_zone"
         deploy.warn(
-            f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job with the schedule {labelled.times!r}, "
-            f"which the cluster starts: {zone}"
+            f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job that the cluster starts on the "
+            f"schedule {labelled.times!r}; {zone}"
         )
     return labelled
 
@@ -40,7 +40,7 @@ def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
         return CronSchedule(element.text())
     fields = element.fields(SCHEDULE_SECTION)
     if "times" not in fields:
-        element.refuse("times is required, as in times: '0 3 * * *'")
+        element.refuse("the key `times` is required, as in times: '0 3 * * *'")
     return CronSchedule(
         fields["times"].text(),
         fields["time_zone"].text(UTC),

@@ -62,10 +62,11 @@ _ADDRESSES_NOTE = "nodes assign the addresses of their tasks"
 _UNAVAILABLE_NOTE = "this setting is not available in the cluster"
 _CLUSTER_NAME_NOTE = "the name in the cluster; by default the key, prefixed with the stack's name"
 _REPLICATION_NOTE = (
-    "other nodes [keep a copy](volumes.md#copies); without it, the settings from `swarm volume update` are kept"
+    "other nodes [keep a copy](volumes.md#copies); if this key is omitted, the settings from `swarm volume update` "
+    "are kept"
 )
 _CLUSTER_SPEC_NOTE = (
-    "the volume's [driver](volumes.md#drivers) creates it; the syntax is the same as for `docker stack deploy`"
+    "the volume is created by its [driver](volumes.md#drivers); the syntax is the same as for `docker stack deploy`"
 )
 _VOLUME_AFFINITY_NOTE = (
     "`any`: tasks may start on any node, with an empty volume; otherwise they stay on the node that has their data"
@@ -78,7 +79,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "services networks volumes secrets configs",
             include="a path, or `path`, `project_directory` and `env_file`; local files only",
         ),
-        **_mark_keys(SupportLevel.DIFFERS, version="every version is read the same way"),
+        **_mark_keys(SupportLevel.DIFFERS, version="the file is parsed the same way for every Compose version"),
         **_mark_keys(SupportLevel.IGNORED, name="the stack name is given on the command line"),
         **_mark_rejected("models", "the cluster runs containers only"),
     },
@@ -89,7 +90,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             " configs networks ports",
             security_opt="`no-new-privileges`, `apparmor`, `seccomp` (a file is read on the machine where you run the "
             "command), `label`",
-            env_file="read on the machine where you run the command",
+            env_file="the file is read on the machine where you run the command",
             extra_hosts="`NAME:IP` or `NAME=IP`",
             platform="the platform on which the service's tasks may run; a variant as in `linux/arm64/v8` is ignored",
             profiles="deployed only if `COMPOSE_PROFILES` names one of the profiles; a service that already runs is not changed",
@@ -103,35 +104,35 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             extends="a service in the same file, or in another local file with `service` and `file`",
             shm_size="a tmpfs at `/dev/shm`",
             dns="used for names that are not on the service's networks",
-            dns_search="for names without a dot",
+            dns_search="the search domains apply to names without a dot",
             dns_opt="",
             pid="`host`",
-            devices="must exist on each node that may run a task",
+            devices="the devices must exist on each node that may run a task",
             oom_score_adj="",
             privileged="",
             ipc="`host`, `private`, `shareable` or `none`",
             uts="`host`",
             userns_mode="`host`",
             cgroup="`host` or `private`",
-            runtime="must exist on each engine that may run a task",
+            runtime="the runtime must exist on each engine that may run a task",
             gpus="`all`, or a number that each task reserves",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
                 "x-autoscale": "the service [scales automatically](scaling.md)",
-                "x-at-most-one": "its program [never runs twice](at-most-one.md)",
+                "x-at-most-one": "a task of the service [never runs twice](at-most-one.md)",
             },
         ),
         **_mark_keys(
             SupportLevel.DIFFERS,
-            build="`swarm stack deploy --build` builds first, and the [nodes pass the images on](images.md); without `image` the "
-            "name is `STACK-SERVICE`, as in Docker Compose",
+            build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
+            "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, the tasks with "
             "the same slot are on one node, with one network; `container:NAME` is a service's `container_name`, or a container "
             "of the node",
         ),
         **_mark_keys(
             SupportLevel.IGNORED,
-            container_name="each task has its own name, and others find the service by its key",
+            container_name="each task has its own name, and other services resolve this service by its key",
             expose="services on the same network reach all of each other's ports",
             links="services on the same network find each other by name; use a network alias for another name, and "
             "`depends_on` for a start order",
@@ -139,7 +140,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
             pull_policy="a node pulls images that it does not have",
             develop="this key applies only to local development",
-            attach="a stack runs in the background; swarm svc logs shows its output",
+            attach="a stack runs in the background; run `swarm svc logs` to see a service's output",
         ),
         **_mark_rejected("external_links", "connect both services to an external network", is_swarm_without=True),
         **_mark_rejected("volumes_from", "list the volumes in this service"),
@@ -149,7 +150,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         ),
         **_mark_rejected("label_file", "use labels"),
         **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
-        **_mark_rejected("post_start pre_stop", "do this in the image's entrypoint"),
+        **_mark_rejected("post_start pre_stop", "run these commands in the image's entrypoint instead"),
         **_mark_rejected(
             "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",
             _UNAVAILABLE_NOTE,
@@ -169,11 +170,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.deploy": _mark_supported(
         "replicas labels placement resources restart_policy update_config rollback_config",
         mode="`replicated`, `global`, `replicated-job`, `global-job`",
-        endpoint_mode="`vip` for new services; [`svc update --endpoint-mode`](networks.md#names) changes others",
+        endpoint_mode=(
+            "`vip` for new services; [`svc update --endpoint-mode`](networks.md#names) changes the mode of an "
+            "existing service"
+        ),
     ),
     "services.NAME.deploy.placement": _mark_supported("constraints preferences max_replicas_per_node"),
     "services.NAME.deploy.placement.preferences[]": _mark_supported(
-        "", spread="a label; tasks are spread over `node.id` anyway"
+        "", spread="a label to spread tasks over; tasks are always spread over `node.id`"
     ),
     "services.NAME.deploy.resources": _mark_supported("limits reservations"),
     "services.NAME.deploy.resources.limits": _mark_supported("cpus memory pids"),
@@ -222,7 +226,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_supported(
             "propagation",
             recursive="`enabled` or `disabled`",
-            create_host_path="without it, the path must exist on each node that may run a task",
+            create_host_path="without this option, the path must exist on each node that may run a task",
         ),
         **_mark_keys(SupportLevel.IGNORED, selinux=SELINUX_HINT),
     },

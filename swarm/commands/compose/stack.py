@@ -95,8 +95,8 @@ def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[s
     services = {key: it for key, it in described.items() if not is_excluded_by_profiles(it, environment)}
     left_out = [key for key in described if key not in services]
     if not services:
-        but = ", except those with profiles, none of which is listed in COMPOSE_PROFILES" if described else ""
-        findings.problems.append(f"{sources[0].name}: the file has no services{but}")
+        profiles_note = ", except those with profiles, none of which is listed in COMPOSE_PROFILES" if described else ""
+        findings.problems.append(f"{sources[0].name}: the file has no services{profiles_note}")
     networks = parts.parse_networks(
         {DEFAULT_NETWORK: ComposeValue(None, f"networks.{DEFAULT_NETWORK}", "", findings), **top["networks"].entries()}
     )
@@ -197,7 +197,7 @@ class _TopLevelParser:
             if driver == "bridge":
                 fields["driver"].warn("ignored: networks span all nodes")
             elif driver != "overlay":
-                fields["driver"].refuse(f"there is no driver {driver}: remove this key")
+                fields["driver"].refuse(f"network driver {driver} is not supported: remove this key")
             ipam = fields["ipam"].fields("networks.NAME.ipam")["config"].items()
             subnets = []
             for item in ipam:
@@ -261,12 +261,14 @@ class _TopLevelParser:
         external = self._parse_external(kind.value, key, fields)
         if external is not None:
             return external
-        ways = ["file", "environment", "content" if kind is FileKind.CONFIG else "driver"]
-        given = [way for way in ways if way in fields]
+        source_keys = ["file", "environment", "content" if kind is FileKind.CONFIG else "driver"]
+        given = [source_key for source_key in source_keys if source_key in fields]
         name = self._resolve_name(key, fields)
         self.claim_name(kind.value, name, element)
         if len(given) != 1:
-            element.refuse(f"exactly one of {', '.join(ways)} is required; or set external: true if it already exists")
+            element.refuse(
+                f"exactly one of {', '.join(source_keys)} is required; or set external: true if it already exists"
+            )
             return StackFile(kind, name, b"")
         source, data, driver = fields[given[0]], b"", ""
         if given == ["driver"]:

@@ -26,9 +26,9 @@ def find_failover_problems(requests: Iterable[SetVolumeReplication], specs: Iter
     names = {one.name for one in requests if one.on_loss is FailoverPolicy.COPY}
     for spec in specs:
         if not (spec.at_most_one or isinstance(spec.mode, ReplicatedJob)) and (
-            found := sorted(names & find_owned_volumes(spec))
+            failover_volumes := sorted(names & find_owned_volumes(spec))
         ):
-            yield f"service {spec.name} needs x-at-most-one: true, since volume {found[0]} has on_loss: copy"
+            yield f"service {spec.name} needs x-at-most-one: true, since volume {failover_volumes[0]} has on_loss: copy"
 
 
 def parse_replication(element: ComposeValue, volume: Mount) -> Iterator[SetVolumeReplication]:

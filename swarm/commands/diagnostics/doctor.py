@@ -119,8 +119,8 @@ def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> s
     """
     examined = output.format_count(result.nodes, "node")
     if result.pairs_tried:
-        some = f"{result.pairs_tried:,} of " if result.pairs_tried < result.pairs else ""
-        examined += f" and the network paths between {some}{output.format_count(result.pairs, 'pair')}"
+        probed_prefix = f"{result.pairs_tried:,} of " if result.pairs_tried < result.pairs else ""
+        examined += f" and the network paths between {probed_prefix}{output.format_count(result.pairs, 'pair')}"
     used = [
         output.format_count(count, noun)
         for count, noun in ((result.ports_tried, "published port"), (result.names_tried, "name"))

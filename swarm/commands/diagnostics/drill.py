@@ -102,7 +102,7 @@ def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind:
     if not fitting:
         what = f"{name_or_id} is not a {kind}" if name_or_id else f"the cluster has no {kind}"
         more = " other than the leader" if kind == "manager" else ""
-        fail(SwarmError(ErrorCode.PRECONDITION, what + more, {"hint": "swarm node ls shows the nodes"}))
+        fail(SwarmError(ErrorCode.PRECONDITION, what + more, {"hint": "run `swarm node ls` to list the nodes"}))
     return max(fitting, key=lambda view: (view.tasks, view.node.id)).node
 
 
@@ -153,15 +153,15 @@ def _format_report(report: DrillReport, ports: Sequence[MonitoredPort]) -> Itera
     yield f"Without a leader: {report.leaderless_s:.1f} s."
     noticed = "not noticed" if report.noticed_s is None else f"noticed after {report.noticed_s:.1f} s"
     back = (
-        "not back yet: run swarm doctor"
+        "not ready again yet: run `swarm doctor`"
         if report.back_s is None
         else f"ready again {report.back_s:.1f} s after the freeze"
     )
     yield f"The machine: {noticed}; {back}."
     for service in report.services:
         gap = f"no task for {service.gap_s:.1f} s" if service.gap_s else "never without a task"
-        whole = "not recovered in time" if service.whole_s is None else f"recovered after {service.whole_s:.1f} s"
-        yield f"{service.name}: {gap}; {whole} ({output.format_task_count(service.moved)} on the frozen node)."
+        recovery = "not recovered in time" if service.whole_s is None else f"recovered after {service.whole_s:.1f} s"
+        yield f"{service.name}: {gap}; {recovery} ({output.format_task_count(service.moved)} on the frozen node)."
     for port in ports:
         longest = f", the longest gap was {port.longest_s:.1f} s" if port.failed else ""
         yield f"{port.name}: {port.failed} of {port.requests} requests failed{longest}."

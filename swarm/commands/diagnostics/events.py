@@ -127,7 +127,9 @@ def parse_instant(flag: str, text: str | None, now: float) -> Instant | None:
     try:
         return Instant(now - parse_duration_s(text))
     except ValueError as error:
-        raise ValueError(f"{flag}: {error}; or a time, as in 03:00 or 2026-01-31T03:00") from None
+        raise ValueError(
+            f"{flag}: {error}; a time of day or a timestamp is also accepted, as in 03:00 or 2026-01-31T03:00"
+        ) from None
 
 
 def _find_last_occurrence(now: float, hour: int, minute: int, second: int = 0) -> Instant:
@@ -151,7 +153,7 @@ def _follow_events(context: Context, request: FollowEvents) -> Iterator[ClusterE
             for item in context.stream(request, idle=output.exit_if_reader_gone):
                 attempts, has_begun = 0, True
                 if item.missed:
-                    output.note("note: some events are missing here: the managers no longer have them")
+                    output.note("note: some events were skipped because the managers no longer store them")
                 yield from item.events
                 request = _build_resume_request(request, item)
             return
@@ -231,5 +233,6 @@ def _run_event_hook(program: Sequence[str], event: ClusterEvent) -> None:
     if done.returncode:
         took_s = monotonic_seconds() - began
         output.note(
-            f"warning: {program[0]} exited with code {done.returncode} after {took_s:.1f} s, for {format_event(event)}"
+            f"warning: {program[0]} exited with code {done.returncode} after {took_s:.1f} s while handling the "
+            f"event {format_event(event)}"
         )

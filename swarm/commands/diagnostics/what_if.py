@@ -42,13 +42,13 @@ def print_prediction(prediction: WhatIfResult, request: RunWhatIf) -> None:
 
 def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[str]:
     if request.lost and prediction.managers_left < prediction.managers:
-        left = f"{prediction.managers_left} of {prediction.managers} managers are left"
+        managers_left = f"{prediction.managers_left} of {prediction.managers} managers are left"
         if not prediction.has_quorum:
-            yield f"{left}: no majority. Running tasks continue; nothing is replaced or changed until a manager is back."
+            yield f"{managers_left}: no majority. Running tasks continue; nothing is replaced or changed until a manager is back."
         elif prediction.managers_left - 1 > prediction.managers // 2:
-            yield f"{left}: the cluster keeps working."
+            yield f"{managers_left}: the cluster keeps working."
         else:
-            yield f"{left}: the cluster keeps working, but must not lose another manager."
+            yield f"{managers_left}: the cluster keeps working, but must not lose another manager."
     yield from (f"{text}." for text in prediction.describe_data_loss())
     for move in prediction.moves:
         where = f"moves from {move.origin} to {move.to}" if move.to else f"stays behind on {move.origin}"

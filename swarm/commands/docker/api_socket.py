@@ -46,7 +46,7 @@ def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
         text = (
             "commands go to the local node, which already serves the Docker API at docker.sock in its state directory"
         )
-        hint = "for a remote cluster: swarm login HOST:PORT TOKEN, or swarm context use NAME"
+        hint = "to select a remote cluster, run `swarm login HOST:PORT TOKEN` or `swarm context use NAME`"
         exit_with_error(text, ExitCode.FAILED, hint)
     with exit_on_error():
         login = user_logins.load_login(context)

@@ -120,7 +120,10 @@ class _Importer:
             missing = [name for name in each.secrets if name.casefold() not in self._existing["secret"]]
             for name in missing:
                 if self._is_first_occurrence("secret", name):
-                    hint = f"the secret's content cannot be read: run swarm secret create {name} FILE, then repeat this command"
+                    hint = (
+                        f"the secret's content cannot be read: run `swarm secret create {name} FILE`, then repeat "
+                        "this command"
+                    )
                     yield ImportResult("secret", name, "missing", hint)
             name = each.spec.name
             if missing:
@@ -139,15 +142,20 @@ class _Importer:
             yield ImportResult("service", name, "refused", error.text)
             return
         spec, scheduled = convert_cronjob_service(spec)
-        holds, note = (
+        held_resources, note = (
             describe_held_resources(service),
             "; ".join(filter(None, (*list_import_notes(service, spec), scheduled))),
         )
         if self._is_move and service.runs_on:
             yield self._move_service(service, spec, note)
-        elif holds:
-            help = f"`{format_stop_command(spec)}` stops it in Docker Swarm, and --move performs all steps in the right order"
-            yield ImportResult("service", name, "refused", f"the service runs in Docker Swarm and {holds}: {help}")
+        elif held_resources:
+            advice = (
+                f"run `{format_stop_command(spec)}` to stop the service in Docker Swarm, or use --move to perform "
+                "all steps in the right order"
+            )
+            yield ImportResult(
+                "service", name, "refused", f"the service runs in Docker Swarm and {held_resources}: {advice}"
+            )
         else:
             yield from self._create_object("service", name, CreateService(spec), note)
 
@@ -157,9 +165,9 @@ class _Importer:
         If two instances of the service must not run at once, stop it in the Docker Swarm first, and restart it there if
         it fails to run in this cluster.
         """
-        name, holds = spec.name, describe_held_resources(service)
+        name, held_resources = spec.name, describe_held_resources(service)
         if self._plan_only:
-            first = f"the service is stopped in Docker Swarm first, since it {holds}" if holds else ""
+            first = f"the service is stopped in Docker Swarm first, since it {held_resources}" if held_resources else ""
             return ImportResult("service", name, "to move", "; ".join(filter(None, (first, note))))
         left = ""
         """The text to show if the next step fails. It describes the state that the service is left in, and the command
@@ -167,24 +175,27 @@ class _Importer:
         """
         try:
             plan = self._context.ask_or_raise(CreateService(spec, plan_only=True), timeout_s=ENGINE_TIMEOUT_S).plan
-            nowhere = [line.text for line in plan if line.verb == "start" and not line.node_name]
-            if nowhere:
+            placement_errors = [line.text for line in plan if line.verb == "start" and not line.node_name]
+            if placement_errors:
                 return ImportResult(
-                    "service", name, "refused", f"no node in this cluster can run the service: {nowhere[0]}"
+                    "service", name, "refused", f"no node in this cluster can run the service: {placement_errors[0]}"
                 )
-            start_there = self._stop_in_source(service) if holds else None
-            why = self._start_service(CreateService(spec))
-            if why:
+            start_there = self._stop_in_source(service) if held_resources else None
+            failure_reason = self._start_service(CreateService(spec))
+            if failure_reason:
                 if start_there is not None:
                     left = (
-                        f"the service is not running anywhere: `docker service rollback {name}` starts it in "
+                        f"the service is not running anywhere: run `docker service rollback {name}` to start it in "
                         "Docker Swarm"
                     )
                     start_there()
-                return ImportResult("service", name, "refused", f"{why}; the service runs in Docker Swarm, as before")
+                return ImportResult(
+                    "service", name, "refused", f"{failure_reason}; the service runs in Docker Swarm, as before"
+                )
             if start_there is None:
                 left = (
-                    f"the service is running in both clusters: `{format_stop_command(spec)}` stops it in Docker Swarm"
+                    f"the service is running in both clusters: run `{format_stop_command(spec)}` to stop it in "
+                    "Docker Swarm"
                 )
                 self._stop_in_source(service)
         except SwarmError as error:

@@ -64,7 +64,7 @@ def copy_files(context: Context, source: str, target: str, *, keeps_owners: bool
     if bool(there.who) is bool(here.who):
         exit_with_usage_error("one path must be in a task, as NAME:PATH, and the other on this machine")
     if there.who and not there.path:
-        exit_with_usage_error(f"{source} names no file: write {source}PATH, as in {source}/tmp/report.txt")
+        exit_with_usage_error(f"{source} is missing a path: write {source}PATH, as in {source}/tmp/report.txt")
     try:
         if there.who:
             _copy_from_task(context, there, here.path)
@@ -81,27 +81,27 @@ def copy_files(context: Context, source: str, target: str, *, keeps_owners: bool
 # --- out of a task --------------------------------------------------------------------------------------------------
 def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
     if _stat_in_task(context, source.who, source.path) is None:
-        exit_with_error(f"there is no {source.path} in {source.who}")
+        exit_with_error(f"{source.path} does not exist in {source.who}")
     with _open_exec_session(context, source.who, FileCopySpec(normpath(source.path))) as client:
         output = _TaskReader(client)
         if target == STDIO_ARCHIVE_PATH:
             while data := output.read(CHUNK_BYTES):
                 sys.stdout.buffer.write(data)
             return
-        into, name = target, ""
+        directory, name = target, ""
         if not os.path.isdir(target):
             if target.endswith("/"):
                 exit_with_error(f"there is no directory {target}")
-            into, name = os.path.split(os.path.abspath(target))
-            if not os.path.isdir(into):
-                exit_with_error(f"there is no directory {into}")
+            directory, name = os.path.split(os.path.abspath(target))
+            if not os.path.isdir(directory):
+                exit_with_error(f"there is no directory {directory}")
         elif source.is_directory_contents:
             name = "."
         with tar_archives.open_archive_stream(cast(IO[bytes], output)) as archive:
             if _is_stream(target):
                 tar_archives.write_single_file_content(archive, target)
             else:
-                unpack(archive, into, name)
+                unpack(archive, directory, name)
         while output.read(CHUNK_BYTES):
             pass  # Drain the padding of the archive's last block, then the exit code.
 
@@ -135,7 +135,7 @@ renamed = tar_archives.rename_member_root  # Kept as an alias, because this name
 # --- into a task ----------------------------------------------------------------------------------------------------
 def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, keeps_owners: bool) -> None:
     found = _stat_in_task(context, target.who, target.path)
-    into, name = target.path, basename(normpath(os.path.abspath(source.path)))
+    directory, name = target.path, basename(normpath(os.path.abspath(source.path)))
     if source.path != STDIO_ARCHIVE_PATH:
         os.lstat(source.path)  # Fail on a missing source before anything is sent.
     if found is None or not found.is_directory:
@@ -143,13 +143,13 @@ def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, keeps_ow
             exit_with_error(f"there is no directory {target.path} in {target.who}")
         if found is not None and os.path.isdir(source.path):
             exit_with_error(f"{target.path} in {target.who} is a file, but {source.path} is a directory")
-        into, name = dirname(normpath(target.path)) or ".", basename(normpath(target.path))
-        if found is None and _stat_in_task(context, target.who, into) is None:
-            exit_with_error(f"there is no directory {into} in {target.who}")
+        directory, name = dirname(normpath(target.path)) or ".", basename(normpath(target.path))
+        if found is None and _stat_in_task(context, target.who, directory) is None:
+            exit_with_error(f"there is no directory {directory} in {target.who}")
     elif source.is_directory_contents:
         name = "."
     with _open_exec_session(
-        context, target.who, FileCopySpec(into, is_written=True, keeps_owners=keeps_owners)
+        context, target.who, FileCopySpec(directory, is_written=True, keeps_owners=keeps_owners)
     ) as client:
         to_task = _TaskWriter(client)
         if source.path == STDIO_ARCHIVE_PATH:

@@ -150,7 +150,7 @@ def prune(context: Context, *, dry_run: bool, is_all: bool = False) -> None:
         found = context.ask(PruneImages(plan_only=dry_run))
     _show_prunable(context, found, dry_run=dry_run)
     if silent:
-        exit_with_error(f"{', '.join(silent)}: no response, so the images there are unknown")
+        exit_with_error(f"no response from {', '.join(silent)}: cannot determine which images to prune there")
 
 
 def _show_prunable(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:

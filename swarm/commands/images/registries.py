@@ -108,7 +108,9 @@ def logout(context: Context, registry: str) -> None:
     except SwarmError as error:
         if error.code is not ErrorCode.NOT_FOUND:
             fail(error)
-        exit_with_error(f"the cluster has no login for {host}", hint="swarm registry ls lists the stored logins")
+        exit_with_error(
+            f"the cluster has no login for {host}", hint="run `swarm registry ls` to list the stored logins"
+        )
     output.note(f"nodes no longer have a login for {host}")
 
 

@@ -83,33 +83,33 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
     from swarm.actors.node.system_ports import SystemPorts
 
     with exit_on_error():
-        made = trio.run(restore_state, config, SystemPorts(), body, header.index)
+        restored = trio.run(restore_state, config, SystemPorts(), body, header.index)
     output.note(
         f"cluster {header.cluster_id} as of change {header.index}: "
-        f"{output.format_count(made.services, 'service')}, {output.format_count(made.workers, 'worker')}"
+        f"{output.format_count(restored.services, 'service')}, {output.format_count(restored.workers, 'worker')}"
     )
-    if made.forgotten:
+    if restored.forgotten:
         output.note(
-            f"the former managers are removed and will be refused: {', '.join(made.forgotten)}. Do not start "
-            "them again; their machines can rejoin with a token after running swarm leave --force"
+            f"the former managers are removed and will be refused: {', '.join(restored.forgotten)}. Do not start "
+            "them again; their machines can rejoin with a token after running `swarm leave --force`"
         )
     output.note(
-        "nodes that were removed and join tokens that were rotated after the backup are valid again: check swarm node ls, "
-        "and repeat swarm node rm --force NAME and swarm token worker|manager --rotate"
+        "nodes that were removed and join tokens that were rotated after the backup are valid again: check "
+        "`swarm node ls`, and repeat `swarm node rm --force NAME` and `swarm token worker|manager --rotate`"
     )
-    if made.users:
-        output.note(describe_revoked_logins(made.users))
-    if made.users and made.node.joined_at < header.created_at:
+    if restored.users:
+        output.note(describe_revoked_logins(restored.users))
+    if restored.users and restored.node.joined_at < header.created_at:
         output.note(
             "warning: this machine's clock is behind the time of the backup, so recent logins may still work; "
             "set the clock, delete the state directory, and restore again"
         )
-    if made.is_locked:
+    if restored.is_locked:
         output.note(
             "managers of this cluster are locked: after its next restart, this manager needs the key from the "
-            "time of the backup, which swarm unlock-key shows"
+            "time of the backup; run `swarm unlock-key` to see that key"
         )
-    output.print_lines([made.node.node_id])
+    output.print_lines([restored.node.node_id])
     output.note(
         f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}\nworkers reconnect automatically "
         "if the node has the address of a former manager; otherwise, run on each worker: swarm stop; swarm up "
@@ -129,8 +129,8 @@ def describe_revoked_logins(users: Sequence[User]) -> str:
         privileges = ", with host privileges" if user.has_power else ""
         lines.append(f"  {user.name}: {user.access.name.lower()}{stacks}{privileges}")
     lines.append(
-        "run swarm user rm NAME for users who were removed after the backup, swarm user update NAME for users "
-        "whose permissions have changed, and swarm user invite NAME for users who should log in again"
+        "run `swarm user rm NAME` for users who were removed after the backup, `swarm user update NAME` for "
+        "users whose permissions have changed, and `swarm user invite NAME` for users who should log in again"
     )
     return "\n".join(lines)
 

@@ -34,7 +34,9 @@ NOTIFY_FD_VARIABLE = "SWARM_NOTIFY_FD"
 PATH_FLAGS = ("--state-dir", "--docker-socket", "--cert")
 STANDBY_MESSAGE = "no cluster yet: waiting for `docker swarm init` or `docker swarm join` at unix://{}"
 LOCKED_MESSAGE = "this manager is locked, and waits for the unlock key"
-UNLOCK_HINT = "swarm unlock{} prompts for the key; swarm unlock-key shows the key on a manager that is not locked"
+UNLOCK_HINT = (
+    "run `swarm unlock{}` to enter the key; to see the key, run `swarm unlock-key` on a manager that is not locked"
+)
 
 
 def start_node(options: StartOptions, detach: bool) -> None:
@@ -54,7 +56,8 @@ def join_cluster(options: StartOptions, address: str, token: str | None, detach:
     secret = read_secret(token, "SWARM_TOKEN", "--token")
     if not secret:
         exit_with_usage_error(
-            "--token is missing: swarm token worker on a manager shows the token; pass it as --token -, @FILE or SWARM_TOKEN"
+            "--token is missing: run `swarm token worker` on a manager to get the token, and pass it as "
+            "--token -, @FILE or SWARM_TOKEN"
         )
     if detach:
         _start_detached(options, secret=secret)
@@ -215,7 +218,7 @@ def _relay_startup_status(lines: Iterable[str], child: subprocess.Popen[bytes], 
             if "locked" in report:
                 exit_with_error(LOCKED_MESSAGE, ExitCode.LOCKED, UNLOCK_HINT.format(report["locked"]))
             if "late" in report:
-                hint = "the daemon keeps trying; see swarm status, or stop it with swarm stop"
+                hint = "the daemon keeps trying; check it with `swarm status`, or stop it with `swarm stop`"
                 exit_with_error(
                     f"the node is running but not ready yet: {report['late']}", ExitCode.NOT_CONVERGED, hint
                 )

@@ -181,7 +181,7 @@ def print_heading(text: str) -> None:
 
 def form_cluster(demo: Demo) -> None:
     """Start managers and workers, each in its own process."""
-    print_heading("a cluster: three managers and two workers, five processes, mutual TLS")
+    print_heading("starting a cluster of three managers and two workers (five processes, mutual TLS)")
     demo.start(MANAGERS[0])
     manager_token = demo.run_swarm("token", "manager", "-q", node=MANAGERS[0]).strip()
     worker_token = demo.run_swarm("token", "worker", "-q", node=MANAGERS[0]).strip()
@@ -205,7 +205,7 @@ def _count_ready_nodes(demo: Demo) -> int:
 
 def run_service(demo: Demo, prefix: int) -> None:
     """Run six replicas of a real HTTP server, one port per slot, on the workers."""
-    print_heading(f"a service of {REPLICAS} replicas of a real HTTP server, one port per slot")
+    print_heading(f"creating a service with {REPLICAS} replicas of a real HTTP server, one port per slot")
     arguments = ["svc", "create", "--name", "web", "--replicas", str(REPLICAS), "--constraint", "node.role==worker"]
     arguments += ["--replace-after", "1s", "--restart-delay", "0s", "--update-monitor", "1s", "--timeout", "30s"]
     for name, value in (
@@ -223,7 +223,7 @@ def run_service(demo: Demo, prefix: int) -> None:
 
 def fetch_replica_pages(demo: Demo, prefix: int, count: int) -> None:
     """Fetch a page from each replica."""
-    print_heading("a page from each replica")
+    print_heading("fetching a page from each replica")
     for view in sorted(demo.list_running_tasks(), key=lambda view: view["task"]["slot"]):
         slot = view["task"]["slot"]
         pages: list[str] = []
@@ -254,7 +254,7 @@ def simulate_worker_loss(demo: Demo, prefix: int) -> None:
     print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - began:.2f} s")
     demo.run_swarm("svc", "ps", "web", "--running", node=demo.pick_manager())
     fetch_replica_pages(demo, prefix, REPLICAS)
-    print_heading(f"{lost} does not come back: it is removed, with the tasks it ran")
+    print_heading(f"{lost} does not come back: removing the node and its tasks")
     demo.run_swarm("node", "rm", "--force", lost, node=demo.pick_manager())
     if any(view["node"]["description"]["hostname"] == lost for view in demo.run_json("node", "ls")):
         raise DemoFailed(f"{lost} was removed and is still listed")
@@ -278,7 +278,7 @@ def simulate_leader_loss(demo: Demo) -> None:
     print(f"the next write was accepted after {monotonic_seconds() - began:.2f} s")
     if {view["task"]["id"] for view in demo.list_running_tasks()} != before:
         raise DemoFailed("tasks were moved when the leader was killed")
-    print_heading(f"{leader} is started again: it catches up and follows")
+    print_heading(f"{leader} is restarted: it catches up and rejoins as a follower")
     demo.restart(leader)
     demo.wait_until("all managers are reachable", lambda: _count_reachable_managers(demo) == len(MANAGERS))
     demo.run_swarm("node", "ls", node=demo.pick_manager())
@@ -313,9 +313,9 @@ def stop_all_nodes(demo: Demo) -> None:
     for name in (*WORKERS, *reversed(MANAGERS)):
         if name not in demo.down and name in demo.addresses:
             demo.run_swarm("stop", node=name)
-    left = {pid: what for pid, what in demo.seen.items() if _get_session_id(pid)}
-    if left:
-        raise DemoFailed(f"processes are still running: {left}")
+    leftover_processes = {pid: what for pid, what in demo.seen.items() if _get_session_id(pid)}
+    if leftover_processes:
+        raise DemoFailed(f"processes are still running: {leftover_processes}")
     print("no process is left")
 
 

@@ -48,20 +48,24 @@ def show_replay(
     entries = [entry for entry in entries if entry.index > start.version]
     if not entries:
         exit_with_error(
-            f"the log in {directory} has nothing after change {start.version}, where {file or 'the log'} begins"
+            f"the log in {directory} has no entries to replay after change {start.version}, the starting point "
+            f"given by {file or 'the log'}"
         )
     if entries[0].index > start.version + 1:
-        text = f"the log in {directory} begins with change {entries[0].index}, and {file} ends with {start.version}"
-        exit_with_error(text, hint="use a later backup, or omit it to start from the log")
-    found = [
+        text = (
+            f"the log in {directory} begins with change {entries[0].index}, but the backup {file} ends with change "
+            f"{start.version}"
+        )
+        exit_with_error(text, hint="use a later backup, or omit the backup to replay from the start of the log")
+    decisions = [
         each
         for each in _replay_entries(start, entries)
         if (since is None or each.at >= since)
         and (until is None or each.at <= until)
         and (query.text in f"{each.task} {each.then} {each.today}")
     ]
-    differing = sum(not each.is_same for each in found)
-    shown = [each for each in found if not (query.differences and each.is_same)]
+    differing = sum(not each.is_same for each in decisions)
+    shown = [each for each in decisions if not (query.differences and each.is_same)]
     if as_json:
         output.print_json(shown)
         return
@@ -70,7 +74,7 @@ def show_replay(
         if not each.is_same:
             output.write(output.sanitize(f"{'':23}  {'':{len(each.task)}} today: {each.today}") + "\n")
     output.note(
-        f"{output.format_count(len(found), 'decision')}; this version would make {differing or 'none'} of them "
+        f"{output.format_count(len(decisions), 'decision')}; this version would make {differing or 'none'} of them "
         "differently"
     )
 

@@ -81,7 +81,7 @@ def _confirm_leave(context: Context, force: bool) -> None:
         return  # The daemon or the managers are older or unreachable. `LeaveCluster` decides whether that matters.
     output.warn(warnings)
     if warnings and not force and sys.stdin.isatty() and sys.stderr.isatty():
-        output.note("hint: swarm node drain, run on a manager, moves named volumes to other nodes first")
+        output.note("hint: to move named volumes to other nodes first, run `swarm node drain` on a manager")
         if not typer.confirm("Leave anyway?", err=True):
             exit_with_error("this node stays in the cluster", ExitCode.FAILED)
 
@@ -117,8 +117,8 @@ def _wait_for_exit(socket: str, pid: int, is_done: Callable[[], bool] = lambda: 
         if not (_is_running(pid) if pid else is_state_dir_in_use(Path(socket).parent)) or is_done():
             return
         sleep_blocking(0.02)
-    which = f" (process {pid})" if pid else ""
-    exit_with_error(f"the daemon{which} has not exited after {STOP_TIMEOUT_S:g} s", ExitCode.NOT_CONVERGED)
+    pid_note = f" (process {pid})" if pid else ""
+    exit_with_error(f"the daemon{pid_note} has not exited after {STOP_TIMEOUT_S:g} s", ExitCode.NOT_CONVERGED)
 
 
 def _is_running(pid: int) -> bool:

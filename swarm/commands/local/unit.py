@@ -73,7 +73,8 @@ def show_unit(state_dir: Path | None) -> None:
     sys.stdout.write(render_unit((sys.executable, "-m", "swarm"), directory, is_system_unit=os.geteuid() == 0))
     if not (directory / NODE_FILE).exists():
         output.note(
-            f"there is no node in {directory} yet: create one with swarm up or swarm join; from then on, the unit starts it"
+            f"there is no node in {directory} yet: create one with `swarm up` or `swarm join`; from then on, "
+            "the systemd unit starts the node"
         )
 
 

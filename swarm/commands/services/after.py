@@ -31,7 +31,8 @@ def parse_dependency(text: str) -> Dependency:
     condition = known.get(word.strip().lower() if equals else str(StartCondition.STARTED))
     if not name or condition is None or (colon and condition is not StartCondition.HEALTHY):
         raise ValueError(
-            f"--after {truncate_input(text)}: write NAME, or NAME= with started, healthy, healthy:2 or completed"
+            f"--after {truncate_input(text)}: expected NAME or NAME=CONDITION, where CONDITION is started, "
+            "healthy, healthy:N or completed"
         )
     if "," in name:
         raise ValueError(f"--after {truncate_input(text)}: repeat the flag for each service")

@@ -60,7 +60,7 @@ def _wait_for_run(context: Context, service: Service, run_number: int, wait: Wai
             if error.code is ErrorCode.TIMEOUT and wait.get_remaining_s() == 0.0:
                 text = f"run {run_number} of {name} has not finished after {wait.timeout_s:g} s"
                 exit_with_error(
-                    text, ExitCode.NOT_CONVERGED, f"the run continues; swarm svc runs {name} shows its result"
+                    text, ExitCode.NOT_CONVERGED, f"the run continues; use `swarm svc runs {name}` to see the result"
                 )
             if error.code not in RETRYABLE_ERROR_CODES:
                 fail(error)
@@ -82,7 +82,8 @@ def list_runs(context: Context, name_or_id: str) -> None:
     if not isinstance(service.spec.mode, ReplicatedJob | GlobalJob):
         name = service.spec.name
         exit_with_error(
-            f"service {name} is not a job: it runs continuously", hint=f"swarm svc ps {name} lists its tasks"
+            f"service {name} is not a job: it runs continuously",
+            hint=f"run `swarm svc ps {name}` to list the service's tasks",
         )
     found = service.runs[::-1]
     context.show(found, [str(run.number) for run in found if run.number], lambda: _print_runs(context, found))
@@ -115,5 +116,5 @@ def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[
     found = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
     return found or exit_with_error(
         f"no tasks remain from run {run_number} of {name_or_id}",
-        hint=f"swarm svc runs {name_or_id} lists the recent runs",
+        hint=f"use `swarm svc runs {name_or_id}` to list the recent runs",
     )

@@ -140,7 +140,7 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ServiceFlag(
             "--schedule-deadline",
             FlagValueKind.TEXT,
-            "Maximum delay for starting a missed run, or default (until the next is due)",
+            "Maximum delay for starting a missed run, or default (until the next run is due)",
         ),
         ServiceFlag(
             "--schedule-pause", FlagValueKind.SWITCH, "Pause the schedule until --schedule-resume", FlagScope.UPDATE
@@ -180,7 +180,8 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ServiceFlag(
             "--stop-delay",
             FlagValueKind.TEXT,
-            "Time to drain connections before the stop signal, or default (1s, and until the proxies are updated)",
+            "Time to drain connections before the stop signal, or default (at least 1s, and until the proxies "
+            "are updated)",
         ),
         ServiceFlag(
             "--stop-grace-period", FlagValueKind.TEXT, "Time to wait before force killing a task (default 10s)"

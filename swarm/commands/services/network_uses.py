@@ -49,7 +49,9 @@ def apply_network_flags(task: TaskSpec, flags: Flags) -> TaskSpec:
             f"--network-add {text}: this mode cannot be combined with other networks; write --network {text}"
         )
     for text in (it for it in flags.get("network_rm", ()) if _parse_network_mode(it) or _parse_shared_network(it)):
-        raise ValueError(f"--network-rm {text}: write --network with the networks to use instead")
+        raise ValueError(
+            f"--network-rm {text}: a network mode cannot be removed; use --network to set the networks that replace it"
+        )
     stored, mode, shared = task.networks, task.runtime.network, task.runtime.isolation.network_of
     if "network" in flags:
         named = dict.fromkeys(flags["network"])

@@ -24,7 +24,7 @@ def build_scaling_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     if rules := spec.autoscale:
         yield "Scales", f"{rules.replicas_min}..{rules.replicas_max} by {', '.join(map(format_metric, rules.metrics))}"
     if spec.at_most_one:
-        yield "At most one", "never two tasks of a slot at a time"
+        yield "At most one", "at most one task runs in each slot at any time"
 
 
 def format_scale_step(step: ScaleStep) -> str:
@@ -49,7 +49,7 @@ def apply_scaling_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
             rules = Autoscale(*parse_replica_bounds(text), () if rules is None else rules.metrics)
         flag = "--autoscale-on"
         if rules is None:
-            raise ValueError("add the bounds: --autoscale 2..10")
+            raise ValueError("the replica bounds are missing: add --autoscale 2..10")
         if on is not None:
             rules = evolve(rules, metrics=tuple(map(parse_metric, on)))
     except ValueError as error:

@@ -26,23 +26,23 @@ the same as in systemd.
 def parse_file_reference(kind: FileKind, text: str) -> FileReference:
     """Parse `NAME`, `NAME:TARGET` or `source=NAME,target=/etc/key,uid=10,gid=10,mode=0400`. The result uses the newest
     version."""
-    what = f"--{kind.value} {text!r}"
+    flag_text = f"--{kind.value} {text!r}"
     if "=" not in text:
         name, colon, target = text.partition(":")
         values = {"source": name, "target": target} if colon else {"source": name}
     else:
-        values = parse_fields(text.split(","), what, _FILE_REFERENCE_FIELDS, _FIELD_ALIASES)
+        values = parse_fields(text.split(","), flag_text, _FILE_REFERENCE_FIELDS, _FIELD_ALIASES)
     if not all(values.get(field, "-") for field in _FILE_REFERENCE_FIELDS) or "source" not in values:
         raise ValueError(
-            f"{what} is not a {kind.value}: write NAME, NAME:TARGET or source=NAME,target=TARGET,mode=0400"
+            f"{flag_text} is not a {kind.value}: write NAME, NAME:TARGET or source=NAME,target=TARGET,mode=0400"
         )
     return FileReference(
         kind,
         values["source"],
         target=values.get("target", ""),
-        uid=_parse_number_field(what, "uid", values),
-        gid=_parse_number_field(what, "gid", values),
-        mode=_parse_number_field(what, "mode", values, base=8),
+        uid=_parse_number_field(flag_text, "uid", values),
+        gid=_parse_number_field(flag_text, "gid", values),
+        mode=_parse_number_field(flag_text, "mode", values, base=8),
     )
 
 

@@ -73,7 +73,7 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
         spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan=plan)
     written = context.ask(CreateService(spec, plan_only=plan))
     when = (
-        f"its tasks would start by its schedule: {format_schedule(spec.schedule)}"
+        f"tasks would start on the service's schedule: {format_schedule(spec.schedule)}"
         if spec.schedule
         else "no task would start"
     )
@@ -88,8 +88,8 @@ def update(
 
     if not flags and not command:
         exit_with_usage_error(
-            "nothing to change: swarm svc update --help lists what can be set; --force replaces all tasks "
-            "without a change"
+            "nothing to change: run `swarm svc update --help` to list the options, or use --force to replace "
+            "all tasks anyway"
         )
     flags = load_file_flags(flags)
     should_resolve = "image" in flags and not flags.get("no_resolve_image")
@@ -115,7 +115,7 @@ def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
     for target in targets:
         name, _, number = target.partition("=")
         if not name or not number.isdigit():
-            exit_with_usage_error(f"{target!r} is not NAME=N: write swarm svc scale web=5")
+            exit_with_usage_error(f"{target!r} is not NAME=N: write `swarm svc scale web=5`")
         service = context.ask(GetService(name)).service
         if service.id in wanted:
             exit_with_usage_error(f"{service.spec.name} is specified twice")

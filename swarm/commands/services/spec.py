@@ -74,7 +74,7 @@ def build_new_spec(flags: Flags, command: Sequence[str]) -> ServiceSpec:
     """Build the spec for `svc create` from its flags and the command after `--`."""
     name = flags.get("name")
     if not name:
-        raise ValueError("--name is missing: swarm svc create --name NAME ...")
+        raise ValueError("--name is missing: use `swarm svc create --name NAME ...`")
     if flags.get("kind"):
         if flags.get("image") or command:
             raise ValueError(
@@ -107,7 +107,10 @@ def build_updated_spec(spec: ServiceSpec, flags: Flags, command: Sequence[str]) 
             raise ValueError(f"service {spec.name} is run by an executor of kind {runtime.kind}: change its --payload")
     elif isinstance(runtime, ProcessSpec):
         if "image" in flags:
-            raise ValueError(f"service {spec.name} runs processes; create another service for containers")
+            raise ValueError(
+                f"service {spec.name} runs plain processes, so --image does not apply; create a new service to "
+                "run containers"
+            )
         runtime = evolve(runtime, command=arguments or runtime.command)
     spec = evolve(spec, task=evolve(spec.task, runtime=runtime))
     if flags.get("force"):
@@ -125,7 +128,7 @@ def _parse_mode(flags: Flags) -> ServiceMode:
     replicas = flags.get("replicas")
     concurrent = flags.get("max_concurrent")
     if concurrent is not None and name != "replicated-job":
-        raise ValueError(f"--max-concurrent cannot be used with --mode {name}; it is for replicated-job")
+        raise ValueError(f"--max-concurrent cannot be used with --mode {name}; the flag requires --mode replicated-job")
     match name:
         case "replicated":
             return Replicated(1 if replicas is None else replicas)

@@ -106,7 +106,10 @@ def _find_missing_externals(stack: Stack, inventory: ClusterInventory) -> Iterat
     for need in stack.needs:
         if (need.kind, need.name.casefold()) not in there:
             content = "" if need.kind == "network" else " FILE"
-            yield f"{need.where}: {need.kind} {need.name} does not exist: swarm {need.kind} create {need.name}{content}"
+            yield (
+                f"{need.where}: {need.kind} {need.name} does not exist: run "
+                f"`swarm {need.kind} create {need.name}{content}`"
+            )
 
 
 def _find_name_conflicts(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
@@ -117,31 +120,42 @@ def _find_name_conflicts(stack: Stack, inventory: ClusterInventory) -> Iterator[
     taken |= {(it.kind.value, it.name.casefold()) for it in inventory.files if it not in own.files}
     for spec in stack.services:
         if ("service", spec.name.casefold()) in taken:
-            yield f"there is a service {spec.name} that does not belong to this stack: remove it, or give the stack another name"
+            yield (
+                f"there is a service {spec.name} that does not belong to this stack: remove that service, or give "
+                "the stack another name"
+            )
     for kind, name in [
         *(("network", it.name) for it in stack.networks),
         *((it.kind.value, it.name) for it in stack.files),
     ]:
         if (kind, name.casefold()) in taken:
-            yield f"there is a {kind} {name} that does not belong to this stack: set external: true to use it as it is"
+            yield (
+                f"there is a {kind} {name} that does not belong to this stack: set `external: true` to use the "
+                f"existing {kind}"
+            )
 
 
 def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
     """Yield an error for each change to a setting that is fixed at creation."""
     networks = {make_network_key(it.network.name): it.network for it in inventory.networks}
     for network in stack.networks:
-        there = networks.get(make_network_key(network.name))
-        if there is None:
+        existing = networks.get(make_network_key(network.name))
+        if existing is None:
             continue
-        if network.subnet and network.subnet != there.subnet:
-            yield f"network {network.name} has subnet {there.subnet} and cannot change to {network.subnet}: give it another name"
-        if network.has_ipv6 != bool(there.subnet_ipv6):
-            has = "has" if there.subnet_ipv6 else "has no"
+        if network.subnet and network.subnet != existing.subnet:
+            yield (
+                f"network {network.name} has subnet {existing.subnet} and cannot change to {network.subnet}: give the "
+                "network another name"
+            )
+        if network.has_ipv6 != bool(existing.subnet_ipv6):
+            has = "has" if existing.subnet_ipv6 else "has no"
             yield f"network {network.name} exists and {has} IPv6 addresses, which cannot change: use another name"
-        elif network.subnet_ipv6 and network.subnet_ipv6 != there.subnet_ipv6:
-            text = f"network {network.name} has subnet {there.subnet_ipv6} and cannot change to {network.subnet_ipv6}"
-            yield f"{text}: give it another name"
-        fixed = (there.is_internal, there.mtu, there.is_encrypted)
+        elif network.subnet_ipv6 and network.subnet_ipv6 != existing.subnet_ipv6:
+            text = (
+                f"network {network.name} has subnet {existing.subnet_ipv6} and cannot change to {network.subnet_ipv6}"
+            )
+            yield f"{text}: give the network another name"
+        fixed = (existing.is_internal, existing.mtu, existing.is_encrypted)
         if (network.is_internal, network.mtu, network.is_encrypted) != fixed:
             yield (
                 f"network {network.name} exists with a different MTU, internal or encrypted setting, which cannot "
@@ -151,13 +165,13 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
     for spec in stack.services:
         stored = services.get(spec.name.casefold())
         if stored is not None and stored.spec.name != spec.name:
-            before = stored.spec.name
+            stored_name = stored.spec.name
             yield (
-                f"service {before} cannot be renamed to {spec.name}: keep its old spelling, or run swarm svc rm {before}, "
-                "then deploy again"
+                f"service {stored_name} cannot be renamed to {spec.name}: keep the old name, or run "
+                f"`swarm svc rm {stored_name}`, then deploy again"
             )
         elif stored is not None and type(stored.spec.mode) is not type(spec.mode) and not _becomes_job(stack, spec):
-            yield f"the mode of service {spec.name} cannot change: swarm svc rm {spec.name}, then deploy again"
+            yield f"the mode of service {spec.name} cannot change: run `swarm svc rm {spec.name}`, then deploy again"
 
 
 def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:

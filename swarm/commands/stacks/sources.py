@@ -61,9 +61,7 @@ def _find_default_files() -> list[str]:
             "there is no compose.yaml here: specify a Compose file with -f FILE, or - for standard input"
         )
     if named or len(found) > 1:
-        output.note(
-            f"note: {' and '.join(found)} {'is' if len(found) == 1 else 'are'} read; use -f FILE to choose other files"
-        )
+        output.note(f"note: reading {' and '.join(found)}; use -f FILE to choose other files")
     return found
 
 

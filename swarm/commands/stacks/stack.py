@@ -295,7 +295,7 @@ def _fetch_stack_objects(context: Context, name: str) -> ClusterInventory:
     if not next(found.labels, None):
         exit_with_error(
             f"there is no stack {name!r}",
-            hint="swarm stack ls lists the stacks, swarm stack deploy -f FILE NAME creates one",
+            hint="run `swarm stack ls` to list the stacks, or `swarm stack deploy -f FILE NAME` to create one",
         )
     return found
 
@@ -334,9 +334,12 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     found = {name: _fetch_stack_objects(context, name) for name in names}
     for name, own in found.items():
         if users := own.find_outside_consumers():
-            text = f"stack {name} has networks, secrets or configs that services outside of it use: {', '.join(users)}"
+            text = (
+                f"stack {name} has networks, secrets or configs that are used by services outside the stack: "
+                f"{', '.join(users)}"
+            )
             exit_with_error(
-                text, hint="remove those services first, or detach them from these objects with swarm svc update"
+                text, hint="remove those services first, or detach them from these objects with `swarm svc update`"
             )
     left = {view.service.spec.name: view.service for own in found.values() for view in own.services}
     wait = wait.start_timer()
@@ -347,7 +350,9 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     except SystemExit:
         for service in left.values():  # The wait failed; remove the rest without ordering rather than not at all.
             context.ask(RemoveService(service.id))
-        output.note(f"hint: swarm stack rm {' '.join(names)} then removes the remaining networks, secrets and configs")
+        output.note(
+            f"hint: run `swarm stack rm {' '.join(names)}` again to remove the remaining networks, secrets and configs"
+        )
         raise
     for own in found.values():
         for kind in FileKind:

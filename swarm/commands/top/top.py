@@ -35,8 +35,8 @@ def run_top(context: Context) -> None:
     """Show the cluster until `q` or Ctrl-C."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()) or os.environ.get("TERM", "dumb") == "dumb":
         hint = (
-            "in scripts, use swarm svc ls, task ls and node ls with --format json; swarm ui shows the cluster in "
-            "a browser"
+            "in scripts, use `swarm svc ls`, `swarm task ls` and `swarm node ls` with --format json; run "
+            "`swarm ui` to view the cluster in a browser"
         )
         exit_with_error("swarm top needs a terminal", ExitCode.USAGE, hint)
     context.ask(GetCluster())  # Fail on a worker before entering full-screen mode.

@@ -72,8 +72,8 @@ class CreateCommand(PanelCommand):
         if is_refused or not ctx.params.get("name"):
             ctx.fail(format_ambiguity_error(ctx.command_path, typed))
         click.echo(
-            f"note: {shlex.quote(first)} runs as a program on the machine; to run a container of that image "
-            f"use --image {shlex.quote(first)}, and put -- before a program",
+            f"note: {shlex.quote(first)} runs as a program on the machine; to run a container of that image, "
+            f"use --image {shlex.quote(first)}; to run a program, put -- before its name",
             err=True,
         )
         return left

@@ -37,7 +37,9 @@ def ls(context: Context) -> None:
 def push(
     context: Context,
     wait: WaitOptions,
-    images: Annotated[list[str], typer.Argument(metavar="IMAGE...", help="Images in this machine's Docker Engine")],
+    images: Annotated[
+        list[str], typer.Argument(metavar="IMAGE...", help="Images to push from this machine's Docker Engine")
+    ],
     node: Nodes = None,
     over: Annotated[
         str | None,

@@ -42,8 +42,10 @@ ComposeFiles = Annotated[
         "--compose-file",
         "-c",
         metavar="FILE",
-        help="Compose file, or - for standard input; later files override earlier ones (default: compose.yaml and "
-        "its override)",
+        help=(
+            "Compose file, or - for standard input; later files override earlier ones (default: compose.yaml and "
+            "its override file)"
+        ),
     ),
 ]
 

@@ -213,7 +213,7 @@ def promote(
         str,
         typer.Argument(
             metavar="DIRECTORY",
-            help="Directory as listed by `swarm volume inspect`; with --empty, a node",
+            help="Directory to promote, as listed by `swarm volume inspect`; with --empty, a node name",
             autocompletion=completion.nodes,
         ),
     ],
@@ -239,7 +239,10 @@ def prune(
         list[str] | None,
         typer.Argument(
             metavar="[DIRECTORY...]",
-            help="Directories as listed by `swarm volume inspect` (default: all whose data is also in the primary)",
+            help=(
+                "Directories as listed by `swarm volume inspect` (default: all directories whose data is also in "
+                "the primary directory)"
+            ),
         ),
     ] = None,
     yes: Yes = False,

@@ -15,7 +15,10 @@ app = typer.Typer(help="", **GROUP_SETTINGS)
 @app.command()
 def ui(
     service: Annotated[
-        str, typer.Argument(metavar="[SERVICE]", help="Service whose page to open", autocompletion=completion.services)
+        str,
+        typer.Argument(
+            metavar="[SERVICE]", help="Service to show when the page opens", autocompletion=completion.services
+        ),
     ] = "",
     port: Annotated[
         int | None,

@@ -49,5 +49,5 @@ def check_request(request: HttpRequest, key: str, *, is_public: bool) -> HttpRej
     if not given.startswith(AUTH_SCHEME_PREFIX) or not compare_digest(
         given.removeprefix(AUTH_SCHEME_PREFIX).encode(), key.encode()
     ):
-        return HttpRejection(401, "this link has expired: run swarm ui again, and open its new link")
+        return HttpRejection(401, "this link has expired: run `swarm ui` again, and open the new link that it prints")
     return None

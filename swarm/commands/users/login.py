@@ -26,27 +26,29 @@ REQUEST_TIMEOUT_S = 10.0
 
 def login(address: str, token: str, name: str | None) -> None:
     """Log in to a cluster and make it the current context. An existing context is replaced if it is for the same cluster."""
-    chosen = name or address.rpartition(":")[0].strip("[]").replace(":", "-") or address
-    if not user_logins.CONTEXT_NAME_PATTERN.fullmatch(chosen) or chosen == LOCAL_CONTEXT:
+    context_name = name or address.rpartition(":")[0].strip("[]").replace(":", "-") or address
+    if not user_logins.CONTEXT_NAME_PATTERN.fullmatch(context_name) or context_name == LOCAL_CONTEXT:
         exit_with_usage_error(
-            f"--name {quote_input(chosen)}: a context name has up to 63 letters, digits, dots, dashes and "
+            f"--name {quote_input(context_name)}: a context name has up to 63 letters, digits, dots, dashes and "
             f"underscores, and cannot be {LOCAL_CONTEXT}"
         )
     clock, entropy = SystemClock(), SystemEntropy()
-    previous = _load_replaceable_login(chosen, address, token) if chosen in user_logins.list_contexts() else None
+    previous = (
+        _load_replaceable_login(context_name, address, token) if context_name in user_logins.list_contexts() else None
+    )
 
     async def request_login() -> user_logins.UserLogin:
-        return await log_in(chosen, address, token, clock=clock, entropy=entropy)
+        return await log_in(context_name, address, token, clock=clock, entropy=entropy)
 
     with exit_on_error():
-        made = trio.run(request_login)
-        user_logins.save_login(made)
-        user_logins.select_context(chosen)
+        new_login = trio.run(request_login)
+        user_logins.save_login(new_login)
+        user_logins.select_context(context_name)
     if previous is not None:
-        output.note(f"this replaces the login of {previous.user} in context {chosen}")
+        output.note(f"this replaces the login of {previous.user} in context {context_name}")
     output.print_lines(
         [
-            f"logged in as {made.user}; commands go to {chosen} now (run `swarm context use {LOCAL_CONTEXT}` "
+            f"logged in as {new_login.user}; commands go to {context_name} now (run `swarm context use {LOCAL_CONTEXT}` "
             "to select the local node)"
         ]
     )

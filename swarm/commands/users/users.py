@@ -34,7 +34,8 @@ def parse_quota(text: str) -> Quota:
         key, _, value = map(str.strip, part.partition("="))
         if key not in parsers or key in found or not value:
             raise ValueError(
-                f"{quote_input(part)} is unknown or repeated; write cpu=4,memory=8G,tasks=50, any of them, or none"
+                f"{quote_input(part)} is an unknown or repeated quota; specify one or more limits, as in "
+                "cpu=4,memory=8G,tasks=50, or none"
             )
         found[key] = parsers[key](value)
     return Quota(found.get("cpu"), found.get("memory"), found.get("tasks"))
@@ -132,12 +133,12 @@ def remove(context: Context, names: Sequence[str]) -> None:
 def describe_permissions(user: UserView) -> str:
     """Describe a user's permissions as a verb phrase that completes the sentence "The user may ..."."""
     if user.access is UserRole.ADMIN:
-        return "everything (admin)"
+        return "do everything (admin)"
     if user.access is UserRole.VIEWER:
-        return "read what runs, and its logs (viewer)"
-    power = ", with host privileges" if user.has_power else ""
+        return "view workloads and their logs (viewer)"
+    privileges = ", with host privileges" if user.has_power else ""
     quota = f"; {describe_quota(user)}" if user.quota else ""
-    return f"change {', '.join(user.stacks)}{power}, and read the rest (deployer){quota}"
+    return f"change {', '.join(user.stacks)}{privileges}, and read the rest (deployer){quota}"
 
 
 def describe_quota(user: UserView) -> str:
@@ -162,4 +163,4 @@ def _show_invitation(context: Context, invitation: Invitation, expires: str) -> 
         f"    SWARM_TOKEN={invitation.token} swarm login {invitation.address}",
     ]
     context.show(invitation, [invitation.token], lambda: output.print_lines(lines))
-    output.note(f"the command works once, within {expires}, and is not shown again")
+    output.note(f"the login command works only once, expires in {expires}, and will not be shown again")

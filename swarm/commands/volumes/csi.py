@@ -75,7 +75,8 @@ def update(context: Context, name: str, availability: str, is_local: bool) -> No
     """Set a CSI volume's availability, which controls whether tasks may use it."""
     if is_local:
         exit_with_usage_error(
-            "--availability applies to volumes with a driver, and the other options to volumes on the nodes' own disks"
+            "--availability cannot be combined with the other options: it applies to volumes with a driver, "
+            "while they apply to volumes on the nodes' own disks"
         )
     chosen = parse_choice_flag("--availability", Availability, availability)
     view = context.ask(UpdateCsiVolume(name, chosen))

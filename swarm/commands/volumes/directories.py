@@ -137,7 +137,8 @@ def describe_promotion(
         yield "The volume's services will lose any write that is only in:"
         yield from (f"  {_describe_directory(one, now)}" for one in abandoned)
         yield from (
-            f"  whatever {hostname} still has (the primary node; it reports no directory)" for hostname in unreported
+            f"  any data that is still on {hostname} (the primary node, which reports no directory)"
+            for hostname in unreported
         )
         yield f"Nothing is deleted: a primary that is replaced is kept on its node as the volume {name}.lost-DATE."
     if companions:

@@ -62,7 +62,9 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
     columns = "NAME", "ON", "SERVICES", "COPIES", "CREATED"
     listing.show_list(context, views, Listing(columns, partial(map, build_row), _get_volume_name, FILTER_KEYS))
     if blocked := [view.volume.name for view in views if view.problem and not context.quiet and not context.json]:
-        output.note(f"note: no task can start with a blocked volume; see `swarm volume inspect {' '.join(blocked)}`")
+        output.note(
+            f"note: tasks that mount a blocked volume cannot start; see `swarm volume inspect {' '.join(blocked)}`"
+        )
 
 
 def _format_replicas(view: VolumeView, now: float) -> str:
@@ -128,12 +130,22 @@ def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
         yield "Service", service
     rule = view.volume.copies.rule
     if rule.count:
-        then = "the service waits" if rule.on_loss is FailoverPolicy.WAIT else "the service starts from the newest copy"
-        yield "Copies", f"{rule.count}, every {_format_duration(rule.every_s)}; when its node is lost, {then}"
+        failover_action = (
+            "the service waits" if rule.on_loss is FailoverPolicy.WAIT else "the service starts from the newest copy"
+        )
+        yield (
+            "Copies",
+            f"{rule.count}, every {_format_duration(rule.every_s)}; if the primary node is lost, {failover_action}",
+        )
         default = " (default)" if rule.max_age_s is None else ""
-        yield "Max age", f"{_format_duration(rule.effective_max_age_s)}{default}; --on-loss copy uses no older copy"
+        yield (
+            "Max age",
+            f"{_format_duration(rule.effective_max_age_s)}{default}; --on-loss copy never uses a copy older than this",
+        )
     for copy in view.volume.copies.kept:
-        pause = f", for which the service was paused for {_format_duration(copy.paused_s)}" if copy.paused_s else ""
+        pause = (
+            f"; the service was paused for {_format_duration(copy.paused_s)} to take this copy" if copy.paused_s else ""
+        )
         yield "Copy", f"on {copy.hostname}, {output.format_age(now, copy.at)} old{pause}"
     yield "No copy", view.trouble
     if failed := view.volume.copies.failure:
@@ -141,7 +153,11 @@ def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     if recovery := view.volume.copies.recovery:
         yield "Lost", f"a copy replaces the lost primary{f': {recovery.error}' if recovery.error else ''}"
     for lost in view.volume.copies.lost:
-        text = f"volume {lost.name}" if lost.is_set_aside else lost.error or f"volume {lost.name}, once it comes back"
+        text = (
+            f"volume {lost.name}"
+            if lost.is_set_aside
+            else lost.error or f"volume {lost.name}, once the node comes back"
+        )
         yield "Earlier data", f"on {lost.hostname or lost.node_id}: {text}"
     yield "Created", output.format_time(view.volume.created_at)
 
@@ -249,7 +265,9 @@ def _wait_for_restart(context: Context, previous_counts: Mapping[str, int], wait
         name for name, count in _count_running_tasks(context, previous_counts).items() if count < previous_counts[name]
     ]:
         if wait.get_remaining_s() == 0 or monotonic_seconds() >= until_s:
-            output.note(f"{', '.join(starting)} is still starting; swarm svc why {starting[0]} shows its progress")
+            output.note(
+                f"{', '.join(starting)} is still starting; run `swarm svc why {starting[0]}` to see the progress"
+            )
             return
         sleep_blocking(POLL_INTERVAL_S)
 
@@ -275,6 +293,8 @@ def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
     views = context.ask(RemoveVolumes(tuple(names), force))
     for view in [one for one in views if one.made is None]:
         for home in view.homes:
-            output.note(f"the data stays on {home}: docker volume rm {view.volume.name} deletes it there")
+            output.note(
+                f"the data stays on {home}: to delete it, run `docker volume rm {view.volume.name}` on that node"
+            )
     gone = list(map(_get_volume_name, views))
     context.show(views, gone)

@@ -102,7 +102,7 @@ def test_quarantined_service_is_marked_in_service_and_task_lists(world: World) -
     shown = views.build_task_views(world.store, tasks, lambda id: "set aside: a bug" if id == web_id else "")
     assert {view.service_name: view.set_aside for view in shown} == {"web": True, "other": False}
     (marked,) = (view for view in shown if view.set_aside)
-    assert _describe_wait_reason(marked, 0.0) == "service is set aside: swarm svc why web"
+    assert _describe_wait_reason(marked, 0.0) == "service is set aside: see `swarm svc why web`"
     service = views.build_service_view(world.store, find_service(world.store, web_id), "set aside: a bug")
     assert format_replicas(service).endswith(", set aside")
     assert format_replicas(views.build_service_view(world.store, find_service(world.store, other))) == "0/1"

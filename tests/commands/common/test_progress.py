@@ -146,7 +146,7 @@ def test_paused_update_suggests_rollback(capsys: pytest.CaptureFixture[str]) -> 
         "error: web failed: update paused: task abc rejected (no)",
     ]
     assert wait_and_get_exit_code([evolve(end, can_return=True)]) == ExitCode.FAILED
-    assert capsys.readouterr().err.splitlines()[-1] == "hint: swarm svc rollback web undoes the update"
+    assert capsys.readouterr().err.splitlines()[-1] == "hint: run `swarm svc rollback web` to undo the update"
 
 
 def test_unchanged_status_is_repeated_as_a_periodic_reminder(capsys: pytest.CaptureFixture[str]) -> None:
@@ -241,7 +241,7 @@ def test_quiet_wait_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
 def test_ctrl_c_is_not_an_error_and_says_how_to_keep_watching(capsys: pytest.CaptureFixture[str]) -> None:
     assert wait_and_get_exit_code([make_pending_progress(), KeyboardInterrupt()]) == ExitCode.NOT_CONVERGED
     assert capsys.readouterr().err.splitlines()[1:] == [
-        "no longer waiting: the update of web continues; swarm svc ps web shows its progress"
+        "no longer waiting: the update of web continues; run `swarm svc ps web` to see the progress"
     ]
     assert (
         wait_and_get_exit_code([make_pending_progress(), KeyboardInterrupt()], removal=True) == ExitCode.NOT_CONVERGED
@@ -254,7 +254,7 @@ def test_ctrl_c_is_not_an_error_and_says_how_to_keep_watching(capsys: pytest.Cap
     assert end.value.code == ExitCode.NOT_CONVERGED
     assert capsys.readouterr().err.splitlines() == [
         "n1: 2 tasks still here",
-        "no longer waiting: the drain of n1 continues; swarm node inspect n1 shows what still runs there",
+        "no longer waiting: the drain of n1 continues; run `swarm node inspect n1` to see what still runs on the node",
     ]
 
 
@@ -275,7 +275,7 @@ def test_wait_for_stalled_service_fails_with_the_reason(capsys: pytest.CaptureFi
     assert capsys.readouterr().err.splitlines()[1:] == [
         "web.1@b | no disk",
         "error: web has not converged: web.1 failed, again and again",
-        "hint: the cluster keeps trying; see swarm svc why web, or wait longer with --timeout 10m",
+        "hint: the cluster keeps trying; see `swarm svc why web`, or wait longer with --timeout 10m",
     ]
 
 

@@ -35,7 +35,7 @@ def test_x_schedule_makes_a_job(text: str, schedule: CronSchedule) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("{time_zone: UTC}", "services.backup.x-schedule: times is required"),
+        ("{time_zone: UTC}", "services.backup.x-schedule: the key `times` is required"),
         ("0 0 3 * * *", "seconds are not supported"),
         ("{times: '@daily', time_zone: Berlin}", "time zone 'Berlin' is not in the tz database"),
         ("{times: '@daily', when: now}", "unknown key"),
@@ -64,7 +64,7 @@ def test_swarm_cronjob_labels_are_converted_to_a_schedule(
     stack = stack_of(f"deploy: {{{deploy}, restart_policy: {{condition: none}}}}")
     (spec,) = stack.services
     assert (spec.schedule, spec.mode) == (schedule, mode)
-    assert any("which the cluster starts" in warning for warning in stack.warnings)
+    assert any("a job that the cluster starts" in warning for warning in stack.warnings)
 
 
 def test_disabled_swarm_cronjob_labels_are_ignored() -> None:

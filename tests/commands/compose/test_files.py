@@ -213,5 +213,5 @@ def test_unusual_dotenv_does_not_prevent_parsing() -> None:
 
     assert load_compose_files("s", [ComposeFile("c", "a: b", "/")], {}, directory)[0] == {"a": "b"}
     assert load_compose_files("s", [ComposeFile("c", "a: $A", "/")], {}, latin)[0] == {"a": "1"}
-    with pytest.raises(ComposeError, match=r"^c:1: a variable in this value is not UTF-8"):
+    with pytest.raises(ComposeError, match=r"^c:1: a variable in this value is not valid UTF-8"):
         load_compose_files("s", [ComposeFile("c", "a: $B", "/")], {}, latin)

@@ -109,7 +109,10 @@ def test_mode_without_leading_zero_is_decimal_and_warns(text: str, mode: str) ->
         stack = stack_of(f"services: {{web: {{image: x, {use}}}}}\n{kind}: {{c: {{external: true}}}}")
         assert [it.mode for it in stack.services[0].task.files] == [int(mode, 8)]
         (warning,) = stack.warnings
-        assert f"{text} without a leading zero is the mode {mode}" in warning and f"write 0{text}" in warning
+        assert (
+            f"{text} has no leading zero, so it is read as decimal (mode {mode})" in warning
+            and f"write 0{text}" in warning
+        )
 
 
 @pytest.mark.parametrize(

@@ -150,7 +150,9 @@ def test_service_writing_a_volume_in_docker_swarm_is_not_started(
         with pytest.raises(SystemExit, match="1"):
             import_services.import_docker(daemon, ("web",), None, plan_only=plan_only)
         text = capsys.readouterr().out
-        assert "runs in Docker Swarm and writes to volume v: `docker service scale web=0` stops it" in text
+        assert (
+            "runs in Docker Swarm and writes to volume v: run `docker service scale web=0` to stop the service" in text
+        )
     assert CreateService not in daemon.made
 
 
@@ -176,8 +178,8 @@ def test_move_stops_creates_and_rolls_back_in_the_right_order(
 @pytest.mark.parametrize(
     ("data", "says"),
     [
-        (False, "the service is running in both clusters: `docker service scale web=0` stops it"),
-        (True, "the service is not running anywhere: `docker service rollback web` starts it"),
+        (False, "the service is running in both clusters: run `docker service scale web=0` to stop it"),
+        (True, "the service is not running anywhere: run `docker service rollback web` to start it"),
     ],
 )
 def test_half_finished_move_reports_where_the_service_runs(

@@ -82,7 +82,7 @@ def test_update_adds_removes_or_replaces_networks() -> None:
         ({"network_rm": ["no"]}, "--network-rm no: there is no such entry"),
         ({"network_add": ["a", "name=A,alias=b"]}, "a is given twice"),
         ({"network_add": ["host"]}, "cannot be combined with other networks; write --network host"),
-        ({"network_rm": ["default"]}, "--network-rm default: write --network with"),
+        ({"network_rm": ["default"]}, "--network-rm default: a network mode cannot be removed; use --network"),
     ],
 )
 def test_invalid_network_update_error_names_the_flag(flags: dict[str, Any], words: str) -> None:

@@ -37,7 +37,7 @@ def test_listing_runs_of_a_non_job_service_fails(capsys: pytest.CaptureFixture[s
 @pytest.mark.parametrize(
     ("flags", "when"),
     [
-        ({"schedule": "0 3 * * *"}, "its tasks would start by its schedule: 0 3 * * * (UTC)"),
+        ({"schedule": "0 3 * * *"}, "tasks would start on the service's schedule: 0 3 * * * (UTC)"),
         ({"replicas": 0}, "no task would start"),
     ],
 )

@@ -51,7 +51,7 @@ def test_autoscale_metric_is_parsed_and_round_trips(text: str, metric: ScaleMetr
         ({"autoscale": "2..10", "autoscale_on": ["cpu=x=70%"]}, "has too many fields"),
         ({"autoscale": "2..10", "autoscale_on": ["command=100"]}, "has too few fields"),
         ({"autoscale": "2..10", "autoscale_on": ["command=x=70%"]}, "'70%' is not a number"),
-        ({"autoscale_on": ["cpu=70%"]}, "add the bounds: --autoscale 2..10"),
+        ({"autoscale_on": ["cpu=70%"]}, "the replica bounds are missing: add --autoscale 2..10"),
         ({"autoscale": "off", "autoscale_on": ["cpu=70%"]}, "cannot be used with --autoscale-on"),
     ],
 )

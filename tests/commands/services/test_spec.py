@@ -239,7 +239,7 @@ def test_update_can_change_command_or_image_but_not_runtime() -> None:
     assert build_updated_spec(process(), {}, ["top"]).task.runtime.command == ("top",)
     assert build_updated_spec(process(), {"args": "top -b"}, []).task.runtime.command == ("top", "-b")
     assert build_updated_spec(container(), {"image": "nginx:2"}, []).task.runtime.image == "nginx:2"
-    with pytest.raises(ValueError, match="runs processes"):
+    with pytest.raises(ValueError, match="runs plain processes"):
         build_updated_spec(process(), {"image": "nginx"}, [])
 
 

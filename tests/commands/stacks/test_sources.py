@@ -38,7 +38,7 @@ def test_default_compose_files_are_discovered(
     assert [source.name for source in load_compose_files([])] == read
     told = capsys.readouterr().err
     assert told == (
-        "" if len(read) == 1 else f"note: {read[0]} and {read[1]} are read; use -f FILE to choose other files\n"
+        "" if len(read) == 1 else f"note: reading {read[0]} and {read[1]}; use -f FILE to choose other files\n"
     )
 
 

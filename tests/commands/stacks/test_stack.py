@@ -340,8 +340,8 @@ networks: {front: {external: true}}
 secrets: {key: {external: true, name: tls}}
 """
     said = deploy_expecting_rejection(cluster, text, capsys)
-    assert "compose.yaml:3: networks.front: network front does not exist: swarm network create front\n" in said
-    assert "compose.yaml:4: secrets.key: secret tls does not exist: swarm secret create tls FILE\n" in said
+    assert "compose.yaml:3: networks.front: network front does not exist: run `swarm network create front`\n" in said
+    assert "compose.yaml:4: secrets.key: secret tls does not exist: run `swarm secret create tls FILE`\n" in said
     cluster.ask(CreateNetwork("front"))
     cluster.ask(CreateFile(FileKind.SECRET, "tls", b"x"))
     assert deploy(cluster, text, capsys) == ["create service s_web"]
@@ -351,7 +351,7 @@ def test_objects_owned_by_others_are_not_adopted(cluster: Cluster, capsys: pytes
     cluster.ask(CreateNetwork("s_default"))
     cluster.ask(CreateFile(FileKind.SECRET, "s_pw", b"theirs"))
     said = deploy_expecting_rejection(cluster, FILE, capsys)
-    assert "there is a network s_default that does not belong to this stack: set external: true" in said
+    assert "there is a network s_default that does not belong to this stack: set `external: true`" in said
     assert "there is a secret s_pw that does not belong to this stack" in said
 
 
@@ -361,8 +361,11 @@ def test_changes_to_immutable_settings_are_rejected(cluster: Cluster, capsys: py
     said = deploy_expecting_rejection(
         cluster, f"services: {{web: {{image: nginx, deploy: {{mode: global}}}}}}\n{networks}", capsys
     )
-    assert "network s_default has subnet 10.64.0.0/16 and cannot change to 10.9.0.0/16: give it another name" in said
-    assert "the mode of service s_web cannot change: swarm svc rm s_web, then deploy again" in said
+    assert (
+        "network s_default has subnet 10.64.0.0/16 and cannot change to 10.9.0.0/16: give the network another name"
+        in said
+    )
+    assert "the mode of service s_web cannot change: run `swarm svc rm s_web`, then deploy again" in said
     said = deploy_expecting_rejection(
         cluster, "services: {web: {image: nginx}}\nnetworks: {default: {internal: true}}", capsys
     )
@@ -383,7 +386,10 @@ def test_ipv6_network_is_created_once_and_its_subnet_is_immutable(
     (view,) = cluster.ask(ListNetworks())
     assert view.network.subnet_ipv6 == "fd00:1::/64"
     said = deploy_expecting_rejection(cluster, file.replace("fd00:1", "fd00:2"), capsys)
-    assert "network s_default has subnet fd00:1::/64 and cannot change to fd00:2::/64: give it another name" in said
+    assert (
+        "network s_default has subnet fd00:1::/64 and cannot change to fd00:2::/64: give the network another name"
+        in said
+    )
 
 
 def test_case_only_service_rename_is_rejected_before_any_write(
@@ -392,7 +398,7 @@ def test_case_only_service_rename_is_rejected_before_any_write(
     deploy(cluster, WEB, capsys)
     said = deploy_expecting_rejection(cluster, WEB.replace("web", "Web") + "configs: {motd: {content: hello}}", capsys)
     assert (
-        "service s_web cannot be renamed to s_Web: keep its old spelling, or run swarm svc rm s_web, then deploy again"
+        "service s_web cannot be renamed to s_Web: keep the old name, or run `swarm svc rm s_web`, then deploy again"
         in said
     )
     cluster.ask(CreateService(ServiceSpec("S_db", cluster.services["id-s_web"].spec.task)))
@@ -487,7 +493,9 @@ def test_interrupted_stack_rm_reports_what_is_left(
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
         patch.setattr(stack, "wait_for_service", interrupted)
         stack.remove(cluster, ["s"], WaitOptions(quiet=True))
-    assert "swarm stack rm s then removes the remaining networks, secrets and configs" in capsys.readouterr().err
+    assert (
+        "run `swarm stack rm s` again to remove the remaining networks, secrets and configs" in capsys.readouterr().err
+    )
     assert cluster.networks and cluster.files
     stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     assert not (cluster.networks or cluster.files)
@@ -498,7 +506,7 @@ def test_stack_used_by_outside_services_is_not_removed(cluster: Cluster, capsys:
     cluster.ask(CreateService(ServiceSpec("outside", cluster.services["id-s_web"].spec.task)))
     with pytest.raises(SystemExit):
         stack.remove(cluster, ["s"], WaitOptions(quiet=True))
-    assert "services outside of it use: outside" in capsys.readouterr().err and len(cluster.services) == 3
+    assert "used by services outside the stack: outside" in capsys.readouterr().err and len(cluster.services) == 3
 
 
 def test_error_is_preceded_by_the_unset_variable_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

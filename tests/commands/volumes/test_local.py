@@ -108,7 +108,7 @@ def test_inspect_shows_problem_aborted_move_max_age_and_directories(capsys: Capt
         "Problem: why",
         "Remedy: how",
         "Aborted move: 5 seconds ago: no space left on w2",
-        "Max age: 10 min; --on-loss copy uses no older copy",
+        "Max age: 10 min; --on-loss copy never uses a copy older than this",
         "w1 primary 2 current 2 KiB 1970-01-12 13:46:30 UTC",
         "w2:data.lost-2026-12-24 superseded 1 diverged 512 B 1970-01-12 11:16:40 UTC",
     } <= set(lines)

@@ -13,7 +13,7 @@ from swarm.commands.compose.source.text import TOO_LARGE_MESSAGE, TOTAL_CHARACTE
 
 NESTING_DEPTH_MAX = 16
 """The maximum nesting depth of default values. Anything deeper is assumed to be a mistake."""
-NOT_UTF8_MESSAGE = "not UTF-8, and cannot be sent"
+NOT_UTF8_MESSAGE = "not valid UTF-8 and cannot be sent to the cluster"
 
 UnsetVariableCallback = Callable[[str], None]
 """A callback that receives the name of each referenced variable that is not set."""
