@@ -129,7 +129,11 @@ def _resolve_self_alias(context: Context, name: str) -> str:
 
 
 def set_availability(
-    context: Context, names: Sequence[str], availability: Availability, wait: WaitOptions, stops_stuck: bool = False
+    context: Context,
+    names: Sequence[str],
+    availability: Availability,
+    wait: WaitOptions,
+    stop_pinned_tasks: bool = False,
 ) -> None:
     """Activate, pause or drain nodes. When draining, wait until the nodes' tasks have moved to nodes that are not in
     `names`.
@@ -139,7 +143,7 @@ def set_availability(
         for id in _resolve_node_ids(context, names):
             update_node_spec(context, id, _pause_if_active)
     drained = _update_node_specs(
-        context, names, lambda spec: evolve(spec, availability=availability, stops_stuck=stops_stuck)
+        context, names, lambda spec: evolve(spec, availability=availability, stops_stuck=stop_pinned_tasks)
     )
     if availability is Availability.DRAIN and not wait.detach:
         from swarm.commands.common.progress import wait_for_drain
@@ -278,13 +282,13 @@ def rotate_keys(context: Context, names: Sequence[str]) -> None:
     _show_updated_nodes(context, nodes, nodes)
 
 
-def fence(context: Context, name: str, is_sure: bool, now: float) -> None:
+def fence(context: Context, name: str, is_confirmed: bool, now: float) -> None:
     """Ask the user to confirm that the node is powered off, then fence it."""
     from swarm.commands.volumes.local import describe_node_volumes
 
     node = context.ask(GetNode(name)).node
     host = _get_display_name(node)
-    if not is_sure and node.status.state is NodeState.DOWN:
+    if not is_confirmed and node.status.state is NodeState.DOWN:
         if not sys.stdin.isatty():
             exit_with_usage_error(f"cannot prompt without a terminal: add --yes to confirm that {host} is powered off")
         for text in describe_node_volumes(context, node.id, now):

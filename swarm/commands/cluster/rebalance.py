@@ -22,11 +22,11 @@ BALANCED_MESSAGE = "every task is where the scheduler would place it"
 _FAILED_STATES = (TaskState.FAILED, TaskState.REJECTED)
 
 
-def rebalance(context: Context, service: str, plan: bool, wait: WaitOptions) -> None:
-    """Rebalance tasks by moving them to better nodes. If `plan` is set, only print the planned moves. Stop at the first
-    task that fails to run on its new node.
+def rebalance(context: Context, service: str, plan_only: bool, wait: WaitOptions) -> None:
+    """Rebalance tasks by moving them to better nodes. If `plan_only` is set, only print the planned moves. Stop at the
+    first task that fails to run on its new node.
     """
-    if plan:
+    if plan_only:
         moves = context.ask(PlanRebalance(service))
         rows = [(move.task_name, move.source, move.target, move.why) for move in moves]
         context.show(moves, [move.task_id for move in moves], lambda: _print_plan(rows))

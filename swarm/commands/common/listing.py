@@ -56,7 +56,7 @@ def show_list(context: Context, views: Iterable[V], listing: Listing[V]) -> None
     context.show(
         found,
         [listing.id_of(view) for view in found],
-        lambda: output.print_table(listing.header, listing.rows(found), whole=context.whole),
+        lambda: output.print_table(listing.header, listing.rows(found), no_truncate=context.whole),
     )
 
 

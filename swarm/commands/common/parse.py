@@ -290,10 +290,10 @@ def _reject_profile_path(path: str) -> str:
     raise ValueError(f'seccomp={path}: pass the profile itself, as in "seccomp=$(cat {path})"')
 
 
-def parse_security_option(text: str, read: Callable[[str], str] = _reject_profile_path) -> str:
+def parse_security_option(text: str, read_profile: Callable[[str], str] = _reject_profile_path) -> str:
     """Convert a security option such as `no-new-privileges` or `apparmor:web` to the engine's `NAME=VALUE` form.
 
-    `read` returns the content of a seccomp profile.
+    `read_profile` returns the content of a seccomp profile.
     """
     found = _SECURITY_OPTION_PATTERN.fullmatch(text.strip())
     name, value = found.groups() if found else ("", None)
@@ -304,7 +304,7 @@ def parse_security_option(text: str, read: Callable[[str], str] = _reject_profil
             f"{text!r} is not a security option: write no-new-privileges, apparmor=PROFILE, seccomp=unconfined or label=disable"
         )
     if name == "seccomp" and value not in _SECCOMP_KEYWORDS:
-        profile = value if value.startswith("{") else read(value)
+        profile = value if value.startswith("{") else read_profile(value)
         try:
             value = json.dumps(json.loads(profile), separators=(",", ":"))
         except ValueError as error:

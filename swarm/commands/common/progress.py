@@ -162,13 +162,13 @@ class _ServiceStalled(Exception):
     progress: ServiceProgress
 
 
-def wait_for_service(context: Context, service: Service, wait: WaitOptions, removal: bool = False) -> None:
-    """Wait until the service has converged or, if `removal` is set, until it has been removed.
+def wait_for_service(context: Context, service: Service, wait: WaitOptions, is_removal: bool = False) -> None:
+    """Wait until the service has converged or, if `is_removal` is set, until it has been removed.
 
     If the wait fails, exit with the exit code that matches the cause.
     """
     try:
-        _follow_service(context, service, wait, removal)
+        _follow_service(context, service, wait, is_removal)
     except _ServiceStalled as it:
         name = service.spec.name
         _print_log_tail(context, it.progress.failed_task)
@@ -187,7 +187,7 @@ def _fetch_placement_advice(context: Context, service: Service) -> str:
     return next((slot.advice for slot in why.slots if slot.advice), "")
 
 
-def _follow_service(context: Context, service: Service, wait: WaitOptions, removal: bool) -> None:
+def _follow_service(context: Context, service: Service, wait: WaitOptions, is_removal: bool) -> None:
     """Wait like `wait_for_service`, but raise `_ServiceStalled` for a stalled service instead of exiting."""
     name = service.spec.name
     display = ProgressDisplay(wait.quiet)
@@ -196,14 +196,14 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
         patience_s = wait.patience_s if wait.timeout_s is None else 0.0
         request = (
             WatchService(service.id)
-            if removal
+            if is_removal
             else WatchService(service.id, _compute_stable_period_s(service, wait), patience_s)
         )
         for last in iter_progress(context, request, wait, display):
-            display.show(_format_service_progress(name, last, removal))
+            display.show(_format_service_progress(name, last, is_removal))
             if last.removed:
                 break
-            if last.failed and not removal:
+            if last.failed and not is_removal:
                 display.end()
                 _print_log_tail(context, last.failed_task)
                 task_error = "" if last.last_error in last.text else f"; the last task {last.last_error}"
@@ -212,17 +212,17 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
             if last.hopeless:
                 display.end()
                 raise _ServiceStalled(last)
-            if last.converged and not removal:
+            if last.converged and not is_removal:
                 break
     except TimeoutError:
         display.end()
-        waited = _format_service_progress(name, last, removal) if last is not None else f"{name}: no status yet"
+        waited = _format_service_progress(name, last, is_removal) if last is not None else f"{name}: no status yet"
         hint = f"see `swarm svc why {name}`; the cluster keeps trying"
         _print_log_tail(context, last.failed_task if last is not None else TaskId(""))
         exit_with_error(f"not converged after {wait.timeout_s:g} s: {waited}", ExitCode.NOT_CONVERGED, hint)
     except KeyboardInterrupt:
         display.end()
-        if removal:
+        if is_removal:
             tasks = f"swarm task ls --all --filter service={name}"
             exit_after_interrupt(
                 f"the removal of {name} continues", f"run `{tasks}` to list the tasks that have not stopped yet"
@@ -230,7 +230,7 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, remov
         exit_after_interrupt(f"the update of {name} continues", f"run `swarm svc ps {name}` to see the progress")
     display.end()
     output.warn(last.notes if last is not None else ())
-    if last is not None and last.removed and not removal:
+    if last is not None and last.removed and not is_removal:
         exit_with_error(f"{name} was removed in the meantime", ExitCode.FAILED)
 
 
@@ -254,7 +254,7 @@ def wait_for_services(context: Context, services: Sequence[Service], wait: WaitO
     # First pass: skip a stalled service quickly, since it may depend on a later one.
     for service in services:
         try:
-            _follow_service(context, service, evolve(wait, patience_s=SHORT_STALL_GRACE_S), removal=False)
+            _follow_service(context, service, evolve(wait, patience_s=SHORT_STALL_GRACE_S), is_removal=False)
             settled.append(service)
         except _ServiceStalled:
             stalled.append(service)
@@ -307,8 +307,8 @@ def _print_log_tail(context: Context, task: TaskId) -> None:
         pass  # The error is still reported without them.
 
 
-def _format_service_progress(name: str, progress: ServiceProgress, removal: bool) -> str:
-    if removal:
+def _format_service_progress(name: str, progress: ServiceProgress, is_removal: bool) -> str:
+    if is_removal:
         return ", ".join([f"{name}: {progress.text}", *progress.blocked[:2]])
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""
     if progress.converged and counts:

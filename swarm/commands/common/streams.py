@@ -31,12 +31,12 @@ from the middle, because an error message starts with the action and ends with t
 ERROR_COLUMN_WIDTH_MIN = 40
 
 
-def run_and_flush(run: Callable[[], object]) -> None:
-    """Call `run`, then flush stdout. If writing fails, print a one-line error and exit with code 1. A reader that
+def run_and_flush(command: Callable[[], object]) -> None:
+    """Call `command`, then flush stdout. If writing fails, print a one-line error and exit with code 1. A reader that
     closes the pipe early, as in `swarm node ls | head -1`, is not treated as an error.
     """
     try:
-        run()
+        command()
     except OSError as error:
         if error.filename is not None or error.errno not in OUTPUT_ERRNOS:
             raise
@@ -84,12 +84,12 @@ def sanitize(text: str) -> str:
     return "".join(shown)
 
 
-def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, whole: bool = False) -> None:
+def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, no_truncate: bool = False) -> None:
     """Print a table whose columns are as wide as their widest cell and two spaces apart. On a terminal, it is truncated
-    to fit unless `whole` is set.
+    to fit unless `no_truncate` is set.
     """
     table = [tuple(header), *(tuple(map(sanitize, row)) for row in rows)]
-    if sys.stdout.isatty() and not whole:
+    if sys.stdout.isatty() and not no_truncate:
         table = fit_table(table, _get_terminal_width())
     widths = _compute_column_widths(table)
     print_lines(

@@ -50,10 +50,12 @@ def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
     )
 
 
-def preserve_schedule_pause(stored: CronSchedule | None, desired: CronSchedule | None) -> CronSchedule | None:
+def preserve_schedule_pause(
+    stored_schedule: CronSchedule | None, desired_schedule: CronSchedule | None
+) -> CronSchedule | None:
     """Return the desired cron schedule, marked as paused if the stored schedule is paused. A deploy never resumes a
     schedule.
     """
-    if stored is None or desired is None:
-        return desired
-    return evolve(desired, is_paused=desired.is_paused or stored.is_paused)
+    if stored_schedule is None or desired_schedule is None:
+        return desired_schedule
+    return evolve(desired_schedule, is_paused=desired_schedule.is_paused or stored_schedule.is_paused)

@@ -73,9 +73,9 @@ def build_compose_file(
     stack: str,
     services: Sequence[ServiceSpec],
     networks: Iterable[Network],
-    rules: Mapping[str, ReplicationPolicy] | None = None,
+    replication_policies: Mapping[str, ReplicationPolicy] | None = None,
 ) -> YamlMapping:
-    """Build the Compose file for a stack. `rules` holds the replication rules of volumes, by name.
+    """Build the Compose file for a stack. `replication_policies` holds the replication rules of volumes, by name.
 
     Raises `ValueError` for a service that no Compose file can describe.
     """
@@ -87,7 +87,7 @@ def build_compose_file(
             _strip_stack_prefix(stack, name): _export_network(stack, name, known.get(key)) for key, name in used.items()
         },
         "volumes": {
-            mount.source: _export_volume(mount, (rules or {}).get(mount.source))
+            mount.source: _export_volume(mount, (replication_policies or {}).get(mount.source))
             for spec in services
             for mount in _iter_named_volumes(spec)
         },
@@ -137,7 +137,7 @@ def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
     yield from (mount for mount in named if not parse_volume_group(mount.source))
 
 
-def _export_volume(mount: Mount, rule: ReplicationPolicy | None) -> YamlMapping:
+def _export_volume(mount: Mount, policy: ReplicationPolicy | None) -> YamlMapping:
     """Return a volume's declaration for the Compose file. The declaration names the volume explicitly, so that a deploy
     reuses the existing volume and its data.
     """
@@ -150,22 +150,22 @@ def _export_volume(mount: Mount, rule: ReplicationPolicy | None) -> YamlMapping:
             "driver_opts": mount.driver_options,
             "labels": _strip_stack_label(mount.labels),
             "x-home": "any" if ANYWHERE_VOLUME_OPTION in mount.options else "",
-            "x-copies": _export_replication_policy(rule)
+            "x-copies": _export_replication_policy(policy)
             if is_local_volume(mount) and ANYWHERE_VOLUME_OPTION not in mount.options
             else None,
         }
     )
 
 
-def _export_replication_policy(rule: ReplicationPolicy | None) -> YamlMapping | None:
-    if rule is None or not rule.count:
+def _export_replication_policy(policy: ReplicationPolicy | None) -> YamlMapping | None:
+    if policy is None or not policy.count:
         return None
     return _drop_empty(
         {
-            "count": rule.count,
-            "every": _format_duration(rule.every_s),
-            "on_loss": str(rule.on_loss),
-            "max_age": _format_duration(rule.max_age_s),
+            "count": policy.count,
+            "every": _format_duration(policy.every_s),
+            "on_loss": str(policy.on_loss),
+            "max_age": _format_duration(policy.max_age_s),
         }
     )
 
@@ -277,9 +277,13 @@ def _export_bind_options(options: Sequence[str]) -> YamlMapping:
     )
 
 
-def _export_file_reference(use: FileReference) -> YamlMapping:
-    owner = {key: None if value is None else str(value) for key, value in (("uid", use.uid), ("gid", use.gid))}
-    return _drop_empty({"source": use.name, "target": use.target, **owner, "mode": _export_file_mode(use.mode)})
+def _export_file_reference(reference: FileReference) -> YamlMapping:
+    owner = {
+        key: None if value is None else str(value) for key, value in (("uid", reference.uid), ("gid", reference.gid))
+    }
+    return _drop_empty(
+        {"source": reference.name, "target": reference.target, **owner, "mode": _export_file_mode(reference.mode)}
+    )
 
 
 def _export_file_mode(mode: int | None) -> int | None:

@@ -54,8 +54,13 @@ def _mark_keys(level: SupportLevel, **texts: str) -> ComposeKeyTable:
     return {name: ComposeKey(level, text) for name, text in texts.items()}
 
 
-def _mark_rejected(names: str, text: str, usual: str = "", is_swarm_without: bool = False) -> ComposeKeyTable:
-    return {name: ComposeKey(SupportLevel.REFUSED, text, usual, is_swarm_without) for name in names.split()}
+def _mark_rejected(
+    names: str, note: str, accepted_value: str = "", is_ignored_by_docker_swarm: bool = False
+) -> ComposeKeyTable:
+    return {
+        name: ComposeKey(SupportLevel.REFUSED, note, accepted_value, is_ignored_by_docker_swarm)
+        for name in names.split()
+    }
 
 
 _ADDRESSES_NOTE = "nodes assign the addresses of their tasks"
@@ -142,7 +147,9 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             develop="this key applies only to local development",
             attach="a stack runs in the background; run `swarm svc logs` to see a service's output",
         ),
-        **_mark_rejected("external_links", "connect both services to an external network", is_swarm_without=True),
+        **_mark_rejected(
+            "external_links", "connect both services to an external network", is_ignored_by_docker_swarm=True
+        ),
         **_mark_rejected("volumes_from", "list the volumes in this service"),
         **_mark_rejected("mem_swappiness", "use memswap_limit to limit swap"),
         **_mark_rejected(
@@ -155,8 +162,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",
             _UNAVAILABLE_NOTE,
         ),
-        **_mark_rejected("isolation", "Linux supports only `default`", usual="default"),
-        **_mark_rejected("cgroup_parent cgroupns_mode mac_address", _UNAVAILABLE_NOTE, is_swarm_without=True),
+        **_mark_rejected("isolation", "Linux supports only `default`", accepted_value="default"),
+        **_mark_rejected("cgroup_parent cgroupns_mode mac_address", _UNAVAILABLE_NOTE, is_ignored_by_docker_swarm=True),
     },
     "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
     "services.NAME.depends_on.SERVICE": _mark_supported(

@@ -28,14 +28,14 @@ def parse_autoscale(element: ComposeValue) -> Autoscale | None:
     return limits and Autoscale(*limits, tuple([one for one in metrics if one is not None]))
 
 
-def keep_current_replicas(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
-    """Return `desired` with the autoscaled service's current replica count. This applies only if the file sets no
+def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -> ServiceSpec:
+    """Return `desired_spec` with the autoscaled service's current replica count. This applies only if the file sets no
     count, or sets the count to the autoscaling minimum.
     """
-    rules, mode = desired.autoscale, stored.mode
-    if rules is None or not isinstance(mode, Replicated) or desired.mode != Replicated(rules.replicas_min):
-        return desired
-    return clamp_replicas(evolve(desired, mode=mode))
+    rules, mode = desired_spec.autoscale, stored_spec.mode
+    if rules is None or not isinstance(mode, Replicated) or desired_spec.mode != Replicated(rules.replicas_min):
+        return desired_spec
+    return clamp_replicas(evolve(desired_spec, mode=mode))
 
 
 def export_scaling_keys(spec: ServiceSpec) -> dict[str, Any]:

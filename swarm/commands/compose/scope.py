@@ -54,10 +54,10 @@ class ComposeScope:
         return make_absolute(text, self.directory, self.environment)
 
 
-def read_file_content(element: ComposeValue, path: str, read: FileReader) -> bytes:
+def read_file_content(element: ComposeValue, path: str, read_file: FileReader) -> bytes:
     """Read the file that `element` refers to. If that fails, record an error and return empty bytes."""
     try:
-        return read(path)
+        return read_file(path)
     except (OSError, ValueError) as error:
         element.refuse(f"{path} cannot be read: {describe_read_error(error)}")
         return b""

@@ -82,15 +82,17 @@ class Stack:
     """The names of the services that have a `build` section."""
 
 
-def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: FileReader) -> Stack:
+def read_stack(
+    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read_file: FileReader
+) -> Stack:
     """Return the stack that the files describe. Raises `ComposeError` with all errors found."""
     wrong_name = find_name_problem(name, "stack")
     if wrong_name:
         raise ComposeError([wrong_name])
-    tree, environment, unset = load_compose_files(name, sources, environment, read)
+    tree, environment, unset = load_compose_files(name, sources, environment, read_file)
     findings = ComposeDiagnostics()
     top = ComposeValue(tree, "", "", findings).fields("")
-    parts = _TopLevelParser(name, sources[0].directory, environment, read)
+    parts = _TopLevelParser(name, sources[0].directory, environment, read_file)
     described = top["services"].entries()
     services = {key: it for key, it in described.items() if not is_excluded_by_profiles(it, environment)}
     left_out = [key for key in described if key not in services]
@@ -111,7 +113,7 @@ def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[s
         name,
         sources[0].directory,
         environment,
-        read,
+        read_file,
         networks={key: found.name for key, found in networks.items() if key not in local},
         local_networks=local,
         volumes=volumes,

@@ -241,15 +241,15 @@ class ComposeSection:
         """Return the values of all keys except `keys`."""
         return [place for key, place in self._found.items() if key not in keys]
 
-    def get_with_alias(self, key: str, other: ComposeValue, parse: Callable[[str], object]) -> ComposeValue:
-        """Return the value of `key`, falling back to `other` if `key` is not set. `other` is the value of an equivalent
-        key. Setting both keys to conflicting values is an error.
+    def get_with_alias(self, key: str, alias_value: ComposeValue, parse: Callable[[str], object]) -> ComposeValue:
+        """Return the value of `key`, falling back to `alias_value` if `key` is not set. `alias_value` is the value of
+        an equivalent key. Setting both keys to conflicting values is an error.
         """
         here = self[key]
-        values = [evolve(place, findings=ComposeDiagnostics()).read(parse, None) for place in (here, other)]
+        values = [evolve(place, findings=ComposeDiagnostics()).read(parse, None) for place in (here, alias_value)]
         if None not in values and values[0] != values[1]:
-            here.refuse(f"{other.path} has a different value")
-        return other if here.value is None else here
+            here.refuse(f"{alias_value.path} has a different value")
+        return alias_value if here.value is None else here
 
 
 def parse_integer(text: str) -> int:

@@ -45,7 +45,7 @@ def show_audit_records(context: Context, options: AuditOptions, now: float) -> N
     if context.json:
         output.print_json([build_audit_document(record) for record in records])
     else:
-        output.print_table(AUDIT_HEADER, map(build_audit_row, records), whole=True)
+        output.print_table(AUDIT_HEADER, map(build_audit_row, records), no_truncate=True)
     if omitted := batches[0].omitted:
         output.note(
             f"note: {output.format_count(omitted, 'older record')} not shown; use --limit 0 to show all records"

@@ -215,7 +215,7 @@ def _parse_exec_command(text: str | None) -> Sequence[str]:
     return words
 
 
-def _run_event_hook(program: Sequence[str], event: ClusterEvent) -> None:
+def _run_event_hook(hook_command: Sequence[str], event: ClusterEvent) -> None:
     """Run the hook program for one event, and wait for it to exit. The program is run without a shell, because events
     contain untrusted text from users and tasks.
     """
@@ -227,12 +227,12 @@ def _run_event_hook(program: Sequence[str], event: ClusterEvent) -> None:
     }
     began = monotonic_seconds()
     try:
-        done = subprocess.run(program, input=output.format_json_line(about).encode(), env={**os.environ, **named})
+        done = subprocess.run(hook_command, input=output.format_json_line(about).encode(), env={**os.environ, **named})
     except OSError as error:
-        exit_with_usage_error(f"--exec: cannot run {program[0]}: {error.strerror}")
+        exit_with_usage_error(f"--exec: cannot run {hook_command[0]}: {error.strerror}")
     if done.returncode:
         took_s = monotonic_seconds() - began
         output.note(
-            f"warning: {program[0]} exited with code {done.returncode} after {took_s:.1f} s while handling the "
+            f"warning: {hook_command[0]} exited with code {done.returncode} after {took_s:.1f} s while handling the "
             f"event {format_event(event)}"
         )

@@ -59,10 +59,10 @@ class ImportResult:
 
 
 def import_docker(
-    context: Context, names: Sequence[str], host: str | None, *, plan_only: bool, is_move: bool = False
+    context: Context, names: Sequence[str], host: str | None, *, plan_only: bool, move_services: bool = False
 ) -> None:
-    """Import the named services from a Docker Swarm, or all services if no name is given. If `is_move` is set, also
-    stop each imported service in the Docker Swarm.
+    """Import the named services from a Docker Swarm, or all services if no name is given. If `move_services` is set,
+    also stop each imported service in the Docker Swarm.
     """
     old = SourceSwarm(host or _find_source_engine(context.socket))
     with exit_on_error():
@@ -71,7 +71,7 @@ def import_docker(
     unknown = [name for name in names if name not in known]
     if unknown:
         fail(SwarmError(ErrorCode.NOT_FOUND, f"there is no service {unknown[0]} in the source Docker Swarm"))
-    steps = [*_Importer(context, old, plan_only, is_move).run([known[name] for name in names or known])]
+    steps = [*_Importer(context, old, plan_only, move_services).run([known[name] for name in names or known])]
     rows = [(step.kind, step.name, step.result, step.text) for step in steps]
     context.show(
         steps, [step.name for step in steps], lambda: output.print_table(("KIND", "NAME", "RESULT", "NOTE"), rows)
@@ -88,11 +88,11 @@ def _find_source_engine(socket: str) -> str:
 class _Importer:
     """Performs one run of the import command."""
 
-    def __init__(self, context: Context, source: SourceSwarm, plan_only: bool, is_move: bool) -> None:
+    def __init__(self, context: Context, source: SourceSwarm, plan_only: bool, move_services: bool) -> None:
         self._context = context
         self._source = source
         self._plan_only = plan_only
-        self._is_move = is_move
+        self._is_move = move_services
         self._existing = {
             "network": {view.network.name.casefold() for view in context.ask(ListNetworks())},
             "service": {view.service.spec.name.casefold() for view in context.ask(ListServices())},
@@ -159,7 +159,7 @@ class _Importer:
         else:
             yield from self._create_object("service", name, CreateService(spec), note)
 
-    def _move_service(self, service: ImportableService, spec: ServiceSpec, note: str) -> ImportResult:
+    def _move_service(self, service: ImportableService, spec: ServiceSpec, import_note: str) -> ImportResult:
         """Start a service in this cluster and stop it in the Docker Swarm.
 
         If two instances of the service must not run at once, stop it in the Docker Swarm first, and restart it there if
@@ -168,7 +168,7 @@ class _Importer:
         name, held_resources = spec.name, describe_held_resources(service)
         if self._plan_only:
             first = f"the service is stopped in Docker Swarm first, since it {held_resources}" if held_resources else ""
-            return ImportResult("service", name, "to move", "; ".join(filter(None, (first, note))))
+            return ImportResult("service", name, "to move", "; ".join(filter(None, (first, import_note))))
         left = ""
         """The text to show if the next step fails. It describes the state that the service is left in, and the command
         that fixes it.
@@ -201,7 +201,7 @@ class _Importer:
         except SwarmError as error:
             return ImportResult("service", name, "refused", "; ".join(filter(None, (error.text, left))))
         done = f"`docker service rm {name}` removes the stopped service from Docker Swarm"
-        return ImportResult("service", name, "moved", "; ".join(filter(None, (note, done))))
+        return ImportResult("service", name, "moved", "; ".join(filter(None, (import_note, done))))
 
     def _stop_in_source(self, service: ImportableService) -> Callable[[], None]:
         output.note(f"{service.spec.name}: stopping the service in Docker Swarm")
@@ -223,7 +223,7 @@ class _Importer:
                 raise
             output.note(f"{service.spec.name}: moving the service back to Docker Swarm")
             removed = self._context.ask(RemoveService(service.id))
-            wait_for_service(self._context, removed, WaitOptions(quiet=self._context.quiet), removal=True)
+            wait_for_service(self._context, removed, WaitOptions(quiet=self._context.quiet), is_removal=True)
             return "the service failed to run in this cluster"
         return ""
 
@@ -232,17 +232,17 @@ class _Importer:
         self._listed.add((kind, name))
         return is_news
 
-    def _create_object(self, kind: str, name: str, request: Any, note: str = "") -> Iterator[ImportResult]:
+    def _create_object(self, kind: str, name: str, request: Any, import_note: str = "") -> Iterator[ImportResult]:
         if not self._is_first_occurrence(kind, name):
             return
         if name.casefold() in self._existing[kind]:
             yield ImportResult(kind, name, "exists")
         elif self._plan_only:
-            yield ImportResult(kind, name, "to create", note)
+            yield ImportResult(kind, name, "to create", import_note)
         else:
             try:
                 self._context.ask_or_raise(request, timeout_s=ENGINE_TIMEOUT_S)
             except SwarmError as error:
                 yield ImportResult(kind, name, "refused", error.text)
             else:
-                yield ImportResult(kind, name, "created", note)
+                yield ImportResult(kind, name, "created", import_note)

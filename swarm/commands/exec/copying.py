@@ -57,7 +57,7 @@ def parse_copy_path(text: str, default_path: str = "") -> CopyPath:
     return CopyPath(who, path or default_path)
 
 
-def copy_files(context: Context, source: str, target: str, *, keeps_owners: bool) -> None:
+def copy_files(context: Context, source: str, target: str, *, preserve_ownership: bool) -> None:
     """Copy `source` to `target`, or exit with an error."""
     # A bare `NAME:` as the target means the working directory, because a plain process's root is the node's root.
     there, here = parse_copy_path(source), parse_copy_path(target, ".")
@@ -69,7 +69,7 @@ def copy_files(context: Context, source: str, target: str, *, keeps_owners: bool
         if there.who:
             _copy_from_task(context, there, here.path)
         else:
-            _copy_to_task(context, there, here, keeps_owners)
+            _copy_to_task(context, there, here, preserve_ownership)
     except SwarmError as error:
         fail(error)
     except OSError as error:
@@ -119,13 +119,14 @@ def _is_stream(target: str) -> bool:
     return is_special or _DESCRIPTOR_PATH_PATTERN.fullmatch(os.path.abspath(target)) is not None
 
 
-def unpack(archive: tarfile.TarFile, into: str, name: str) -> None:
-    """Unpack an archive into the directory `into`. The first component of each path becomes `name`, unless that is empty.
+def unpack(archive: tarfile.TarFile, directory: str, root_name: str) -> None:
+    """Unpack an archive into `directory`. The first component of each path becomes `root_name`, unless that is empty.
 
-    Nothing outside of `into` changes, whatever the archive and the directory contain. Raises `TarError` or `OSError`.
+    Nothing outside of `directory` changes, whatever the archive and the directory contain. Raises `TarError` or
+    `OSError`.
     """
     tar_archives.extract_archive(
-        archive, into, name, lambda path: note(f"skipped {path!r}: devices and FIFOs are not copied")
+        archive, directory, root_name, lambda path: note(f"skipped {path!r}: devices and FIFOs are not copied")
     )
 
 
@@ -133,7 +134,7 @@ renamed = tar_archives.rename_member_root  # Kept as an alias, because this name
 
 
 # --- into a task ----------------------------------------------------------------------------------------------------
-def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, keeps_owners: bool) -> None:
+def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, preserve_ownership: bool) -> None:
     found = _stat_in_task(context, target.who, target.path)
     directory, name = target.path, basename(normpath(os.path.abspath(source.path)))
     if source.path != STDIO_ARCHIVE_PATH:
@@ -149,7 +150,7 @@ def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, keeps_ow
     elif source.is_directory_contents:
         name = "."
     with _open_exec_session(
-        context, target.who, FileCopySpec(directory, is_written=True, keeps_owners=keeps_owners)
+        context, target.who, FileCopySpec(directory, is_written=True, keeps_owners=preserve_ownership)
     ) as client:
         to_task = _TaskWriter(client)
         if source.path == STDIO_ARCHIVE_PATH:

@@ -36,17 +36,17 @@ FORWARDED_SIGNALS = (
 """The signals that this command forwards to the exec process."""
 
 
-def run_exec(context: Context, name_or_id: str, program: ExecSpec) -> None:
+def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
     """Run the exec process, and exit with its exit code."""
     is_terminal = os.isatty(STDIN)
-    if program.has_terminal and program.has_input and not is_terminal:
+    if exec_spec.has_terminal and exec_spec.has_input and not is_terminal:
         exit_with_error("standard input is not a terminal: omit -t", ExitCode.FAILED)
     name = SystemEntropy().new()
     with ExecClient(context.socket) as client, _capture_signals() as signals, DescriptorInbox(name) as inbox:
         try:
-            client.start(name_or_id, program, name if program.has_terminal else "")
-            with _use_raw_mode(program.has_terminal and is_terminal):
-                code = _TerminalSession(client, program, signals, inbox).run()
+            client.start(name_or_id, exec_spec, name if exec_spec.has_terminal else "")
+            with _use_raw_mode(exec_spec.has_terminal and is_terminal):
+                code = _TerminalSession(client, exec_spec, signals, inbox).run()
         except SwarmError as error:
             fail(error)
         except BrokenPipeError:  # The reader of the output is gone.
@@ -75,12 +75,12 @@ def get_terminal_size() -> tuple[int, int]:
 class _TerminalSession:
     """Relays input, output and signals until the exec process has exited."""
 
-    def __init__(self, client: ExecClient, program: ExecSpec, signals: int, inbox: DescriptorInbox) -> None:
+    def __init__(self, client: ExecClient, exec_spec: ExecSpec, signals: int, inbox: DescriptorInbox) -> None:
         self._client = client
-        self._program = program
+        self._program = exec_spec
         self._signals = signals
         self._inbox = inbox
-        self._is_reading_stdin = program.has_input
+        self._is_reading_stdin = exec_spec.has_input
         self._terminal = -1
         """The file descriptor of the process's own terminal if it runs on this host, otherwise -1."""
         self._exit_code: int | None = None

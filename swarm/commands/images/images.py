@@ -52,7 +52,7 @@ IMAGE_LISTING = Listing[ImageView](
 
 def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: WaitOptions) -> None:
     """Offer local images to the cluster, and wait until the nodes have them."""
-    offered = {offer_image(context, image, with_note=False).digest: image for image in images}
+    offered = {offer_image(context, image, print_note=False).digest: image for image in images}
     wanted = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
     context.show([*offered], offered)
     output.flush_stdout()
@@ -140,10 +140,12 @@ def remove(context: Context, images: Sequence[str]) -> None:
     context.show(gone, digests, lambda: output.print_lines(f"{one.name}@{one.digest}" for one in gone))
 
 
-def prune(context: Context, *, dry_run: bool, is_all: bool = False) -> None:
-    """Delete unused images and report their sizes. With `is_all`, include images that swarm did not put on the nodes."""
+def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -> None:
+    """Delete unused images and report their sizes. With `include_unmanaged`, include images that swarm did not put on
+    the nodes.
+    """
     silent: tuple[str, ...] = ()
-    if is_all:
+    if include_unmanaged:
         answer = context.ask(PruneAllImages(plan_only=dry_run))
         found, silent = answer.images, answer.silent
     else:

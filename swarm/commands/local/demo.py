@@ -203,7 +203,7 @@ def _count_ready_nodes(demo: Demo) -> int:
     return sum(view["node"]["status"]["state"] == "ready" for view in demo.run_json("node", "ls"))
 
 
-def run_service(demo: Demo, prefix: int) -> None:
+def run_service(demo: Demo, port_prefix: int) -> None:
     """Run six replicas of a real HTTP server, one port per slot, on the workers."""
     print_heading(f"creating a service with {REPLICAS} replicas of a real HTTP server, one port per slot")
     arguments = ["svc", "create", "--name", "web", "--replicas", str(REPLICAS), "--constraint", "node.role==worker"]
@@ -215,22 +215,22 @@ def run_service(demo: Demo, prefix: int) -> None:
         ("TASK", "{{.Task.ID}}"),
     ):
         arguments += ["--env", f"{name}={value}"]
-    server = [sys.executable, "-m", "swarm.commands.local.demo_server", f"{prefix}{{{{.Task.Slot}}}}"]
+    server = [sys.executable, "-m", "swarm.commands.local.demo_server", f"{port_prefix}{{{{.Task.Slot}}}}"]
     demo.run_swarm(*arguments, "--", *server, node=demo.pick_manager())
     demo.run_swarm("svc", "ps", "web", node=demo.pick_manager())
-    fetch_replica_pages(demo, prefix, REPLICAS)
+    fetch_replica_pages(demo, port_prefix, REPLICAS)
 
 
-def fetch_replica_pages(demo: Demo, prefix: int, count: int) -> None:
+def fetch_replica_pages(demo: Demo, port_prefix: int, count: int) -> None:
     """Fetch a page from each replica."""
     print_heading("fetching a page from each replica")
     for view in sorted(demo.list_running_tasks(), key=lambda view: view["task"]["slot"]):
         slot = view["task"]["slot"]
         pages: list[str] = []
-        demo.wait_until(f"slot {slot} answers", partial(_try_fetch_page, prefix * 10 + slot, pages))
-        print(f"  http://127.0.0.1:{prefix}{slot}/  {pages[0]}")
+        demo.wait_until(f"slot {slot} answers", partial(_try_fetch_page, port_prefix * 10 + slot, pages))
+        print(f"  http://127.0.0.1:{port_prefix}{slot}/  {pages[0]}")
         if f"web slot {slot} " not in pages[0]:
-            raise DemoFailed(f"port {prefix}{slot} returned an unexpected page: {pages[0]}")
+            raise DemoFailed(f"port {port_prefix}{slot} returned an unexpected page: {pages[0]}")
         count -= 1
     if count:
         raise DemoFailed(f"{count} replicas are missing")
@@ -244,7 +244,7 @@ def _try_fetch_page(port: int, pages: list[str]) -> bool:
     return True
 
 
-def simulate_worker_loss(demo: Demo, prefix: int) -> None:
+def simulate_worker_loss(demo: Demo, port_prefix: int) -> None:
     """Kill a worker to simulate a power failure, and check that its tasks are restarted on other nodes."""
     lost = WORKERS[0]
     print_heading(f"{lost} loses power: its daemon and its tasks are killed")
@@ -253,15 +253,15 @@ def simulate_worker_loss(demo: Demo, prefix: int) -> None:
     demo.wait_until("all replicas run elsewhere", lambda: len(_list_tasks_elsewhere(demo, lost)) == REPLICAS)
     print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - began:.2f} s")
     demo.run_swarm("svc", "ps", "web", "--running", node=demo.pick_manager())
-    fetch_replica_pages(demo, prefix, REPLICAS)
+    fetch_replica_pages(demo, port_prefix, REPLICAS)
     print_heading(f"{lost} does not come back: removing the node and its tasks")
     demo.run_swarm("node", "rm", "--force", lost, node=demo.pick_manager())
     if any(view["node"]["description"]["hostname"] == lost for view in demo.run_json("node", "ls")):
         raise DemoFailed(f"{lost} was removed and is still listed")
 
 
-def _list_tasks_elsewhere(demo: Demo, lost: str) -> list[Any]:
-    return [view for view in demo.list_running_tasks() if view["node_name"] != lost]
+def _list_tasks_elsewhere(demo: Demo, lost_node: str) -> list[Any]:
+    return [view for view in demo.list_running_tasks() if view["node_name"] != lost_node]
 
 
 def simulate_leader_loss(demo: Demo) -> None:
@@ -288,18 +288,18 @@ def _count_reachable_managers(demo: Demo) -> int:
     return sum(bool(view["leader"] or view["reachable"]) for view in demo.run_json("node", "ls"))
 
 
-def change_service(demo: Demo, prefix: int) -> None:
+def change_service(demo: Demo, port_prefix: int) -> None:
     """Scale the service, drain a worker, remove the service."""
     print_heading("scale")
     demo.run_swarm("svc", "scale", "web=8", "--timeout", "30s", node=demo.pick_manager())
-    fetch_replica_pages(demo, prefix, 8)
+    fetch_replica_pages(demo, port_prefix, 8)
     demo.run_swarm("svc", "scale", "web=3", "--timeout", "30s", node=demo.pick_manager())
     print_heading(f"{WORKERS[1]} is drained; the managers may run tasks too now")
     demo.run_swarm(
         "svc", "update", "web", "--constraint-rm", "node.role==worker", "--timeout", "30s", node=demo.pick_manager()
     )
     demo.run_swarm("node", "drain", WORKERS[1], "--timeout", "30s", node=demo.pick_manager())
-    fetch_replica_pages(demo, prefix, 3)
+    fetch_replica_pages(demo, port_prefix, 3)
     if any(view["node_name"] == WORKERS[1] for view in demo.list_running_tasks()):
         raise DemoFailed(f"{WORKERS[1]} is drained and still runs tasks")
     print_heading("remove")

@@ -78,13 +78,13 @@ def show_unit(state_dir: Path | None) -> None:
         )
 
 
-def render_unit(program: Sequence[str], state_dir: Path, *, is_system_unit: bool) -> str:
+def render_unit(swarm_command: Sequence[str], state_dir: Path, *, is_system_unit: bool) -> str:
     """Return the text of a system or user unit that runs the node in `state_dir`."""
     of_node = ("--state-dir", str(state_dir))
     rest = _UNIT_BODY.format(
         node_file=str(state_dir / NODE_FILE).replace("%", "%%"),
-        command=" ".join(map(_quote_argument, (*program, "up", *of_node))),
-        stop_command=" ".join(map(_quote_argument, (*program, "stop", "--processes", *of_node))),
+        command=" ".join(map(_quote_argument, (*swarm_command, "up", *of_node))),
+        stop_command=" ".join(map(_quote_argument, (*swarm_command, "stop", "--processes", *of_node))),
         systemctl="systemctl" if is_system_unit else "systemctl --user",
         target="multi-user.target" if is_system_unit else "default.target",
     )

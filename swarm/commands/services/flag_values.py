@@ -57,8 +57,8 @@ def apply_choice_flag(flags: Flags, key: str, choices: type[E], current_value: E
 def apply_list_flags(
     flags: Flags,
     key: str,
-    stored: Sequence[T],
-    parse_one: Callable[[str], T],
+    current_entries: Sequence[T],
+    parse_entry: Callable[[str], T],
     get_name: Callable[[T], str],
     parse_name: Callable[[str], str] = str,
     matches_removal: Callable[[str, T], bool] | None = None,
@@ -74,14 +74,14 @@ def apply_list_flags(
     matches = matches_removal or (lambda text, item: parse_name(text) == get_name(item))
     gone: Sequence[str] = flags.get(f"{key}_rm", ())
     for text in gone:
-        if not any(matches(text, item) for item in stored):
+        if not any(matches(text, item) for item in current_entries):
             raise ValueError(f"{flag}-rm {text}: there is no such entry")
     typed: dict[str, T] = {}
     for text in (*flags.get(key, ()), *flags.get(f"{key}_add", ())):
-        item = parse_one(text)
+        item = parse_entry(text)
         if typed.setdefault(get_name(item), item) != item:
             raise ValueError(f"{flag} {text}: {get_name(item)} is given twice, with different values")
-    kept = {get_name(item): item for item in stored if not any(matches(text, item) for text in gone)}
+    kept = {get_name(item): item for item in current_entries if not any(matches(text, item) for text in gone)}
     return tuple({**kept, **typed}.values())
 
 

@@ -56,7 +56,7 @@ class ImageFrom(StrEnum):
 
 
 def resolve_image(
-    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan: bool = False
+    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan_only: bool = False
 ) -> ServiceSpec:
     """Return the spec with its image pinned to a digest. The digest comes from the locally built image or from the
     registry.
@@ -67,7 +67,9 @@ def resolve_image(
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
     if source == ImageFrom.REGISTRY:
         return pin_registry_digest(spec, unresponsive_registries, context)
-    here = pin_local_image(context, spec, unresponsive_registries, plan=plan, is_local_image=source == ImageFrom.HERE)
+    here = pin_local_image(
+        context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
+    )
     return here or pin_registry_digest(spec, unresponsive_registries, context)
 
 
@@ -76,15 +78,15 @@ def pin_local_image(
     spec: ServiceSpec,
     unresponsive_registries: set[str],
     *,
-    plan: bool = False,
+    plan_only: bool = False,
     is_local_image: bool = False,
 ) -> ServiceSpec | None:
     """Offer a locally built image to the other nodes, and return the spec pinned to the image's digest. Return None if
     the image was not built locally.
 
     A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
-    With `is_local_image`, the user asserts that the image is local. With `plan`, nothing is offered, so a new build has
-    no digest.
+    With `is_local_image`, the user asserts that the image is local. With `plan_only`, nothing is offered, so a new
+    build has no digest.
     """
     runtime = spec.task.runtime
     if (
@@ -104,7 +106,7 @@ def pin_local_image(
         or (origin.is_built is None and _is_registry_image(spec, origin, unresponsive_registries))
     ):
         return None
-    digest = origin.offered or ("" if plan else offer_image(context, runtime.image).digest)
+    digest = origin.offered or ("" if plan_only else offer_image(context, runtime.image).digest)
     return replace_image(spec, add_default_tag(runtime.image) + (f"@{digest}" if digest else ""))
 
 
@@ -112,7 +114,7 @@ def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_regi
     """Return True if a local image of unknown origin is the same as the image in the registry. Exit with an error if
     the registry has a different image with that name.
     """
-    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, with_note=False))
+    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, print_note=False))
     digest = runtime.image.partition("@")[2]
     if digest and digest not in origin.digests:
         exit_with_error(
@@ -132,7 +134,7 @@ def get_container(spec: ServiceSpec) -> ContainerSpec:
     return spec.task.runtime
 
 
-def offer_image(context: Context, image: str, *, with_note: bool = True) -> OfferProgress:
+def offer_image(context: Context, image: str, *, print_note: bool = True) -> OfferProgress:
     """Make an image in the local engine available to other nodes, showing progress. Exit with an error if that fails."""
     from swarm.commands.common.progress import ProgressDisplay
 
@@ -145,13 +147,13 @@ def offer_image(context: Context, image: str, *, with_note: bool = True) -> Offe
         display.end()
         fail(error)
     display.end()
-    if with_note:
+    if print_note:
         output.note(f"note: image {image} was built here; other nodes get it from this node")
     return last
 
 
 def pin_registry_digest(
-    spec: ServiceSpec, unresponsive_registries: set[str], context: Context | None = None, *, with_note: bool = True
+    spec: ServiceSpec, unresponsive_registries: set[str], context: Context | None = None, *, print_note: bool = True
 ) -> ServiceSpec:
     """Return the spec pinned to its image's digest, which is resolved through the local Docker Engine. Return the spec
     unchanged if the digest cannot be resolved.
@@ -176,7 +178,7 @@ def pin_registry_digest(
 
     registry = get_registry_host(runtime.image)
     if registry in unresponsive_registries:
-        if with_note:
+        if print_note:
             _note_unresolved_image(runtime.image, "the registry did not respond earlier")
         return spec
     login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
@@ -187,7 +189,7 @@ def pin_registry_digest(
             unresponsive_registries.add(registry)
         elif context is not None and (digest := _resolve_with_cluster_login(context, runtime.image)):
             return replace_image(spec, f"{add_default_tag(runtime.image)}@{digest}")
-        if with_note:
+        if print_note:
             _note_unresolved_image(runtime.image, str(error))
         return spec
     return replace_image(spec, image)

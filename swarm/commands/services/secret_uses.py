@@ -66,16 +66,16 @@ def apply_file_flags(task: TaskSpec, flags: Mapping[str, Any]) -> TaskSpec:
 
 
 def _apply_secret_or_config_flags(
-    stored: Sequence[FileReference], kind: FileKind, runtime: RuntimeSpec, flags: Mapping[str, Any]
+    current_references: Sequence[FileReference], kind: FileKind, runtime: RuntimeSpec, flags: Mapping[str, Any]
 ) -> tuple[FileReference, ...]:
     flag = f"--{kind.value}"
     gone = {name.casefold() for name in flags.get(f"{kind.value}_rm", ())}
-    unknown = gone - {use.name.casefold() for use in stored if use.kind is kind}
+    unknown = gone - {use.name.casefold() for use in current_references if use.kind is kind}
     if unknown:
         raise ValueError(f"{flag}-rm {min(unknown)}: the service does not use this {kind.value}")
     kept = {
         (use.kind, use.get_relative_path(runtime)): use
-        for use in stored
+        for use in current_references
         if use.kind is not kind or use.name.casefold() not in gone
     }
     typed: dict[tuple[FileKind, str], FileReference] = {}

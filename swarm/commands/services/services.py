@@ -56,7 +56,7 @@ rarely intended and can exhaust a host's memory.
 
 
 # --- writing -------------------------------------------------------------------------------------------------------
-def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: WaitOptions) -> None:
+def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan_only: bool, wait: WaitOptions) -> None:
     """Create a service and wait for it to converge."""
     from swarm.commands.services.image_digests import (  # only `create` and `update` pay for it
         add_registry_credentials,
@@ -65,23 +65,23 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
 
     with report_usage_errors():
         spec = build_new_spec(load_file_flags(flags), command)
-    if not plan:
+    if not plan_only:
         confirm_large_scale_up(context, None, spec)
     if flags.get("with_registry_auth"):
         spec = add_registry_credentials(spec)
     if not flags.get("no_resolve_image"):
-        spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan=plan)
-    written = context.ask(CreateService(spec, plan_only=plan))
+        spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan_only=plan_only)
+    written = context.ask(CreateService(spec, plan_only=plan_only))
     when = (
         f"tasks would start on the service's schedule: {format_schedule(spec.schedule)}"
         if spec.schedule
         else "no task would start"
     )
-    _report_and_wait(context, written, plan, wait, f"{spec.name} would be created; {when}")
+    _report_and_wait(context, written, plan_only, wait, f"{spec.name} would be created; {when}")
 
 
 def update(
-    context: Context, name_or_id: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: WaitOptions
+    context: Context, name_or_id: str, flags: dict[str, Any], command: Sequence[str], plan_only: bool, wait: WaitOptions
 ) -> None:
     """Apply the given changes to the latest version of a service."""
     from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
@@ -97,16 +97,16 @@ def update(
 
     def change_spec(spec: ServiceSpec) -> ServiceSpec:
         new = build_updated_spec(spec, flags, command)
-        if not plan:
+        if not plan_only:
             confirm_large_scale_up(context, spec, new)
         if flags.get("with_registry_auth"):
             new = add_registry_credentials(new)
         if not should_resolve:
             return new
-        return resolve_image(context, new, silent, flags.get("image_from", ""), plan=plan)
+        return resolve_image(context, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
-    written = update_service_spec(context, name_or_id, change_spec, plan)
-    _report_and_wait(context, written, plan, wait)
+    written = update_service_spec(context, name_or_id, change_spec, plan_only)
+    _report_and_wait(context, written, plan_only, wait)
 
 
 def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
@@ -149,11 +149,11 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     if not wait.detach:
         wait = wait.start_timer()
         for service in removed:
-            wait_for_service(context, service, wait, removal=True)
+            wait_for_service(context, service, wait, is_removal=True)
 
 
 def update_service_spec(
-    context: Context, name_or_id: str, change_spec: Callable[[ServiceSpec], ServiceSpec], plan: bool
+    context: Context, name_or_id: str, change_spec: Callable[[ServiceSpec], ServiceSpec], plan_only: bool
 ) -> ServiceWriteResult:
     """Apply `change_spec` to a service's spec and write the result back, retrying if another client modified the
     service concurrently.
@@ -162,7 +162,7 @@ def update_service_spec(
     def build_request() -> UpdateService:
         service = context.ask(GetService(name_or_id)).service
         with report_usage_errors():
-            return UpdateService(service.id, service.version, change_spec(service.spec), plan_only=plan)
+            return UpdateService(service.id, service.version, change_spec(service.spec), plan_only=plan_only)
 
     return context.update_with_retry(build_request)
 
@@ -200,12 +200,12 @@ def _count_concurrent_tasks(spec: ServiceSpec) -> int:
 def _report_and_wait(
     context: Context,
     result: ServiceWriteResult,
-    plan: bool,
+    plan_only: bool,
     wait: WaitOptions,
     empty_plan_message: str = "nothing would change",
 ) -> None:
     output.warn(result.warnings)
-    if plan:
+    if plan_only:
         _print_plan(context, result, empty_plan_message)
         return
     context.show(result.service, [result.service.id])

@@ -183,13 +183,13 @@ def _normalize_constraint(text: str) -> str:
     return re.sub(r"\s*(==|!=)\s*", r"\1", text.strip(), count=1)
 
 
-def _apply_env_flags(flags: Flags, stored: Sequence[str]) -> tuple[str, ...]:
+def _apply_env_flags(flags: Flags, current_env: Sequence[str]) -> tuple[str, ...]:
     def check_entry(text: str) -> str:
         if "=" not in text:
             raise ValueError(f"--env {text!r} has no value: write NAME=VALUE")
         return text
 
-    return apply_list_flags(flags, "env", stored, check_entry, lambda entry: entry.partition("=")[0])
+    return apply_list_flags(flags, "env", current_env, check_entry, lambda entry: entry.partition("=")[0])
 
 
 # --- the parts of a spec ---------------------------------------------------------------------------------------------
@@ -317,9 +317,9 @@ def _apply_health_flags(flags: Flags, runtime: ProcessSpec | ContainerSpec) -> H
     )
 
 
-def _apply_log_flags(flags: Flags, stored: LogDriver | None) -> LogDriver | None:
-    options = apply_mapping_flags(flags, "log_opt", stored.options if stored else {})
-    name = flags.get("log_driver", stored.name if stored else "")
+def _apply_log_flags(flags: Flags, current_log_driver: LogDriver | None) -> LogDriver | None:
+    options = apply_mapping_flags(flags, "log_opt", current_log_driver.options if current_log_driver else {})
+    name = flags.get("log_driver", current_log_driver.name if current_log_driver else "")
     return LogDriver(name, options) if name or options else None
 
 
@@ -385,24 +385,24 @@ def _apply_placement_flags(task: TaskSpec, flags: Flags) -> TaskSpec:
     return evolve(task, placement=placement)
 
 
-def _apply_update_flags(prefix: str, flags: Flags, stored: UpdateConfig | None) -> UpdateConfig | None:
-    if not any(key.startswith(f"{prefix}_") for key in flags):
-        return stored
-    config = stored or UpdateConfig()
-    action = apply_choice_flag(flags, f"{prefix}_failure_action", FailureAction, config.failure_action)
-    if prefix == "rollback" and action is FailureAction.ROLLBACK:
+def _apply_update_flags(flag_prefix: str, flags: Flags, current_config: UpdateConfig | None) -> UpdateConfig | None:
+    if not any(key.startswith(f"{flag_prefix}_") for key in flags):
+        return current_config
+    config = current_config or UpdateConfig()
+    action = apply_choice_flag(flags, f"{flag_prefix}_failure_action", FailureAction, config.failure_action)
+    if flag_prefix == "rollback" and action is FailureAction.ROLLBACK:
         raise ValueError(
             "--rollback-failure-action rollback: a failed rollback cannot be rolled back; use pause or continue"
         )
     return UpdateConfig(
-        parallelism=flags.get(f"{prefix}_parallelism", config.parallelism),
-        delay_s=apply_duration_flag(flags, f"{prefix}_delay", config.delay_s),
+        parallelism=flags.get(f"{flag_prefix}_parallelism", config.parallelism),
+        delay_s=apply_duration_flag(flags, f"{flag_prefix}_delay", config.delay_s),
         failure_action=action,
-        monitor_s=apply_duration_flag(flags, f"{prefix}_monitor", config.monitor_s),
+        monitor_s=apply_duration_flag(flags, f"{flag_prefix}_monitor", config.monitor_s),
         max_failure_ratio=apply_value_flag(
-            flags, f"{prefix}_max_failure_ratio", _parse_ratio, config.max_failure_ratio
+            flags, f"{flag_prefix}_max_failure_ratio", _parse_ratio, config.max_failure_ratio
         ),
-        order=apply_choice_flag(flags, f"{prefix}_order", UpdateOrder, config.order),
+        order=apply_choice_flag(flags, f"{flag_prefix}_order", UpdateOrder, config.order),
     )
 
 

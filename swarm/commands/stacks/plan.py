@@ -349,29 +349,29 @@ def find_obsolete_services(stack: Stack, inventory: ClusterInventory) -> list[Se
     ]
 
 
-def _describe_change(service: Service, desired: ServiceSpec, stale: Collection[str]) -> str:
+def _describe_change(service: Service, desired: ServiceSpec, stale_files: Collection[str]) -> str:
     """Describe what changes for a service, or return "" if nothing does. Resuming a halted update counts as a change."""
     found = describe_spec_changes(service.spec, merge_with_stored_spec(service.spec, desired))
-    uses = dict.fromkeys((use.kind, use.name) for use in service.spec.task.files if _get_file_key(use) in stale)
+    uses = dict.fromkeys((use.kind, use.name) for use in service.spec.task.files if _get_file_key(use) in stale_files)
     found += [f"content of {kind.value} {name}" for kind, name in uses]
     if not found and service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES:
         return "continue its update"
     return ", ".join(found)
 
 
-def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale: Collection[str] = ()) -> ServiceSpec:
+def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:
     """Return the desired spec with stored values for everything that the file does not set. If nothing has changed, the
     result equals the stored spec.
 
-    A secret or config keeps its version unless it is `stale`, because a different version number alone would replace
-    the tasks.
+    A secret or config keeps its version unless it is in `stale_files`, because a different version number alone would
+    replace the tasks.
     """
     before, after, labels = stored.task.runtime, desired.task.runtime, desired.labels
     desired = evolve(desired, schedule=preserve_schedule_pause(stored.schedule, desired.schedule))
     versions = {
         canonicalize_file_reference(evolve(use, number=LATEST_FILE_NUMBER), before): use.number
         for use in stored.task.files
-        if _get_file_key(use) not in stale
+        if _get_file_key(use) not in stale_files
     }
     uses = [
         evolve(use, number=versions.get(canonicalize_file_reference(use, after), LATEST_FILE_NUMBER))
@@ -402,11 +402,15 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale: Col
     return keep_stored_notation(keep_current_replicas(found, stored), stored)
 
 
-def _choose_image(stored: str, desired: str) -> str:
-    """Choose the image reference to deploy. Keep `stored` if `desired` has the same name and tag and specifies no
-    digest. Otherwise return `desired`.
+def _choose_image(stored_image: str, desired_image: str) -> str:
+    """Choose the image reference to deploy. Keep `stored_image` if `desired_image` has the same name and tag and
+    specifies no digest. Otherwise return `desired_image`.
     """
-    return stored if to_familiar_name(format_image_name(stored)) == to_familiar_name(desired) else desired
+    return (
+        stored_image
+        if to_familiar_name(format_image_name(stored_image)) == to_familiar_name(desired_image)
+        else desired_image
+    )
 
 
 def _get_file_key(reference: FileReference) -> str:

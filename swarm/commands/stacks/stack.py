@@ -177,7 +177,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     ]
     wait_for_services(context, [*written, *unfinished], wait)
     for service in removed:
-        wait_for_service(context, service, wait, removal=True)
+        wait_for_service(context, service, wait, is_removal=True)
 
 
 def _show_steps(context: Context, steps: Sequence[DeployStep]) -> None:
@@ -238,7 +238,7 @@ def _resolve_images(
         is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
         if options.resolve is ResolveImagePolicy.ALWAYS or (options.resolve is ResolveImagePolicy.CHANGED and is_new):
             if image not in known:
-                known[image] = get_container(resolve_image(context, spec, silent, plan=options.plan)).image
+                known[image] = get_container(resolve_image(context, spec, silent, plan_only=options.plan)).image
                 if not options.plan and described.name in stack.built and "@" not in known[image]:
                     hint = f"run `docker compose -p {stack.name} build`, or add --build"
                     exit_with_error(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
@@ -346,7 +346,7 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     try:
         for group in reversed(group_by_start_order([service.spec for service in left.values()])):
             for service in [context.ask(RemoveService(left.pop(name).id)) for name in group]:
-                wait_for_service(context, service, wait, removal=True)
+                wait_for_service(context, service, wait, is_removal=True)
     except SystemExit:
         for service in left.values():  # The wait failed; remove the rest without ordering rather than not at all.
             context.ask(RemoveService(service.id))

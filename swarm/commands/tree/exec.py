@@ -112,4 +112,4 @@ def cp(
     """
     from swarm.commands.exec import copying
 
-    copying.copy_files(build_context(socket), source, target, keeps_owners=archive)
+    copying.copy_files(build_context(socket), source, target, preserve_ownership=archive)

@@ -87,7 +87,7 @@ def prune(
     """Remove images that no service or rollback needs from all nodes."""
     from swarm.commands.images import images
 
-    images.prune(context, dry_run=dry_run, is_all=every)
+    images.prune(context, dry_run=dry_run, include_unmanaged=every)
 
 
 registry = typer.Typer(help="Manage the registry logins that nodes use to pull images.", **GROUP_SETTINGS)

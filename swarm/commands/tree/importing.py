@@ -44,4 +44,4 @@ def docker(
     """Import the services of a Docker Swarm, with their networks and configs."""
     from swarm.commands.docker import import_services
 
-    import_services.import_docker(context, service or (), host, plan_only=plan, is_move=move)
+    import_services.import_docker(context, service or (), host, plan_only=plan, move_services=move)

@@ -14,12 +14,12 @@ from swarm.model.volumes.csi import CsiVolume
 from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 
 
-def is_csi_request(driver: str | None, csi_options: Mapping[str, object], is_local: bool) -> bool:
+def is_csi_request(driver: str | None, csi_options: Mapping[str, object], has_local_options: bool) -> bool:
     """Return True if the options describe a CSI volume. Mixing CSI and local volume options is a usage error."""
     given = next((name for name, value in csi_options.items() if value is not None), "")
     if driver is None and given:
         exit_with_usage_error(f"--{given.replace('_', '-')} requires --driver NAME")
-    if driver is not None and is_local:
+    if driver is not None and has_local_options:
         exit_with_usage_error(
             "--home and --copies apply only to volumes on the nodes' own disks, and cannot be used with --driver"
         )
@@ -71,9 +71,9 @@ def build_fields(volume: CsiVolume) -> Iterable[tuple[str, str]]:
         yield "Reached from", str(place)
 
 
-def update(context: Context, name: str, availability: str, is_local: bool) -> None:
+def update(context: Context, name: str, availability: str, has_local_options: bool) -> None:
     """Set a CSI volume's availability, which controls whether tasks may use it."""
-    if is_local:
+    if has_local_options:
         exit_with_usage_error(
             "--availability cannot be combined with the other options: it applies to volumes with a driver, "
             "while they apply to volumes on the nodes' own disks"

@@ -116,21 +116,23 @@ def promote(
 def describe_promotion(
     view: VolumeView,
     directories: Sequence[DirectoryView],
-    chosen: DirectoryView | None,
-    target: str,
-    companions: Sequence[VolumeView],
+    chosen_directory: DirectoryView | None,
+    target_node: str,
+    colocated_volumes: Sequence[VolumeView],
     now: float,
 ) -> Iterator[str]:
-    """Yield lines that describe the effects of a promotion to the operator. `chosen` is the directory to promote, or
-    None if the volume will start empty on the node `target`.
+    """Yield lines that describe the effects of a promotion to the operator. `chosen_directory` is the directory to
+    promote, or None if the volume will start empty on the node `target_node`.
     """
     name = view.volume.name
-    if chosen is None:
-        yield f"Volume {name} will start EMPTY on {target}."
+    if chosen_directory is None:
+        yield f"Volume {name} will start EMPTY on {target_node}."
     else:
-        yield f"Volume {name} will continue from {_describe_directory(chosen, now)}."
+        yield f"Volume {name} will continue from {_describe_directory(chosen_directory, now)}."
 
-    abandoned = [one for one in directories if one != chosen and _may_have_newer_writes(one, chosen)]
+    abandoned = [
+        one for one in directories if one != chosen_directory and _may_have_newer_writes(one, chosen_directory)
+    ]
     reported = {one.node_id for one in directories if one.id == one.node}
     unreported = [home.hostname for home in view.volume.homes if home.node_id and home.node_id not in reported]
     if abandoned or unreported:
@@ -141,11 +143,15 @@ def describe_promotion(
             for hostname in unreported
         )
         yield f"Nothing is deleted: a primary that is replaced is kept on its node as the volume {name}.lost-DATE."
-    if companions:
-        names = ", ".join(other.volume.name for other in companions)
+    if colocated_volumes:
+        names = ", ".join(other.volume.name for other in colocated_volumes)
         yield f"These volumes are used together with this volume, and go back to the same snapshot: {names}."
-    if services := sorted({service for one in (view, *companions) for service in one.services}):
-        stays_in_place = chosen is not None and chosen.id == chosen.node and chosen.node_id in view.volume.nodes
+    if services := sorted({service for one in (view, *colocated_volumes) for service in one.services}):
+        stays_in_place = (
+            chosen_directory is not None
+            and chosen_directory.id == chosen_directory.node
+            and chosen_directory.node_id in view.volume.nodes
+        )
         yield f"These services {'continue on it' if stays_in_place else 'restart'}: {', '.join(services)}."
 
 
@@ -181,11 +187,13 @@ def _find_directory(name: str, directories: Sequence[DirectoryView], id: str) ->
     return by_id[id]
 
 
-def _find_colocated_volumes(context: Context, view: VolumeView, chosen: DirectoryView | None) -> list[VolumeView]:
+def _find_colocated_volumes(
+    context: Context, view: VolumeView, chosen_directory: DirectoryView | None
+) -> list[VolumeView]:
     """Return the other volumes that have a replica of the chosen snapshot on the same node."""
-    if chosen is None or chosen.role != DirectoryRole.REPLICA:
+    if chosen_directory is None or chosen_directory.role != DirectoryRole.REPLICA:
         return []
-    replica = (chosen.node_id, chosen.id.removeprefix(f"{chosen.node}:"))
+    replica = (chosen_directory.node_id, chosen_directory.id.removeprefix(f"{chosen_directory.node}:"))
     return [
         other
         for other in context.ask(ListVolumes())

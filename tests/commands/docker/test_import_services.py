@@ -132,8 +132,8 @@ def stub_running_service(
         daemon.made.append("stop there")
         return lambda: daemon.made.append("start there")
 
-    def wait(context: Context, service: Service, wait: object, removal: bool = False) -> None:
-        if fails and not removal:
+    def wait(context: Context, service: Service, wait: object, is_removal: bool = False) -> None:
+        if fails and not is_removal:
             raise SystemExit(1)
 
     monkeypatch.setattr(SourceSwarm, "read", lambda self: there)
@@ -171,7 +171,7 @@ def test_move_stops_creates_and_rolls_back_in_the_right_order(
     daemon = Daemon("", secrets=("pw",))
     stub_running_service(daemon, monkeypatch, fails=fails, data=data)
     with pytest.raises(SystemExit):  # the network is refused
-        import_services.import_docker(daemon, ("web",), None, plan_only=False, is_move=True)
+        import_services.import_docker(daemon, ("web",), None, plan_only=False, move_services=True)
     assert daemon.made[2:] == steps, "after the network and the config"
 
 
@@ -196,14 +196,14 @@ def test_half_finished_move_reports_where_the_service_runs(
 
     monkeypatch.setattr(SourceSwarm, "stop", stop)
     with pytest.raises(SystemExit, match="1"):
-        import_services.import_docker(daemon, ("web",), None, plan_only=False, is_move=True)
+        import_services.import_docker(daemon, ("web",), None, plan_only=False, move_services=True)
     assert f"no answer; {says}" in capsys.readouterr().out
 
 
 def test_move_plan_lists_volumes_and_ports(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("", secrets=("pw",))
     stub_running_service(daemon, monkeypatch)
-    import_services.import_docker(daemon, ("web",), None, plan_only=True, is_move=True)
+    import_services.import_docker(daemon, ("web",), None, plan_only=True, move_services=True)
     text = capsys.readouterr().out
     assert (
         "the service is stopped in Docker Swarm first, since it writes to volume v; port 8080 is routed to "

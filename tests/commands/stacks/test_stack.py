@@ -262,7 +262,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
     asked: list[str] = []
     digest = "sha256:" + "1" * 64
 
-    def resolved(_: object, spec: ServiceSpec, *__: object, plan: bool) -> ServiceSpec:
+    def resolved(_: object, spec: ServiceSpec, *__: object, plan_only: bool) -> ServiceSpec:
         runtime = spec.task.runtime
         assert isinstance(runtime, ContainerSpec)
         asked.append(runtime.image)
@@ -288,7 +288,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
 def test_unbuilt_image_error_suggests_the_build_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(stack, "resolve_image", lambda _, spec, *__, plan: spec)
+    monkeypatch.setattr(stack, "resolve_image", lambda _, spec, *__, plan_only: spec)
     Path("compose.yaml").write_text("services: {web: {build: .}}")
     with pytest.raises(SystemExit):
         stack.deploy(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))

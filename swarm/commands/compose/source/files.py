@@ -39,14 +39,14 @@ class ComposeFile:
 
 
 def load_compose_files(
-    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: FileReader
+    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read_file: FileReader
 ) -> tuple[Value, Mapping[str, str], list[str]]:
     """Load the files of the stack `name`, and return the merged tree, the variables and the warnings. Raises
     `ComposeError`.
     """
     problems: list[str] = []
     unset: dict[str, None] = {}
-    loader = _ComposeLoader(read, problems, unset)
+    loader = _ComposeLoader(read_file, problems, unset)
     environment = {**environment, PROJECT_NAME_VARIABLE: name}
     environment = loader.load_env_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
     tree: Value = None

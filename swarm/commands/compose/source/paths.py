@@ -119,16 +119,16 @@ def _make_scalar_path_resolver(resolve_path: PathResolver) -> Callable[[Value], 
     return lambda value: resolve_path(value) if isinstance(value, SourceText) else value
 
 
-def _transform_value_at_key(value: Value, key: str, change: Callable[[Value], Value]) -> Value:
-    """Return the mapping with `change` applied to the value at `key`."""
+def _transform_value_at_key(value: Value, key: str, transform: Callable[[Value], Value]) -> Value:
+    """Return the mapping with `transform` applied to the value at `key`."""
     if not isinstance(value, dict) or value.get(SourceText(key)) is None:
         return value
-    return {name: change(item) if name == key else item for name, item in value.items()}
+    return {name: transform(item) if name == key else item for name, item in value.items()}
 
 
-def _map_values(value: Value, change: Callable[[Value], Value]) -> Value:
-    return {name: change(item) for name, item in value.items()} if isinstance(value, dict) else value
+def _map_values(value: Value, transform: Callable[[Value], Value]) -> Value:
+    return {name: transform(item) for name, item in value.items()} if isinstance(value, dict) else value
 
 
-def _map_items(value: Value, change: Callable[[Value], Value]) -> Value:
-    return [change(item) for item in value] if isinstance(value, list) else change(value)
+def _map_items(value: Value, transform: Callable[[Value], Value]) -> Value:
+    return [transform(item) for item in value] if isinstance(value, list) else transform(value)

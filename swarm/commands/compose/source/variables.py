@@ -86,9 +86,9 @@ def _look_up_variable(name: str, values: Mapping[str, str], on_unset: UnsetVaria
 
 
 def _expand_braced_variable(
-    name: str, operator: str, rest: str, values: Mapping[str, str], on_unset: UnsetVariableCallback, depth: int
+    name: str, operator: str, operand: str, values: Mapping[str, str], on_unset: UnsetVariableCallback, depth: int
 ) -> str:
-    """Return the expansion of `${NAME}`, `${NAME:-rest}`, `${NAME:?rest}` or `${NAME:+rest}`.
+    """Return the expansion of `${NAME}`, `${NAME:-operand}`, `${NAME:?operand}` or `${NAME:+operand}`.
 
     Without the colon, an empty value is treated as set.
     """
@@ -96,13 +96,13 @@ def _expand_braced_variable(
         return _look_up_variable(name, values, on_unset)
     is_set = bool(values.get(name)) if operator[0] == ":" else name in values
     if operator[-1] == "+":
-        return interpolate(rest, values, on_unset, depth + 1) if is_set else ""
+        return interpolate(operand, values, on_unset, depth + 1) if is_set else ""
     if is_set:
         return values[name]
     if operator[-1] == "-":
-        return interpolate(rest, values, on_unset, depth + 1)
+        return interpolate(operand, values, on_unset, depth + 1)
     raise ValueError(
-        f"variable {name} must be set" + (f": {interpolate(rest, values, on_unset, depth + 1)}" if rest else "")
+        f"variable {name} must be set" + (f": {interpolate(operand, values, on_unset, depth + 1)}" if operand else "")
     )
 
 
@@ -134,13 +134,13 @@ def interpolate_tree(
     return map_string_values(value, expand)
 
 
-def map_string_values(value: Value, change: Callable[[SourceText], str]) -> Value:
-    """Return the tree with `change` applied to every string value, but not to keys."""
+def map_string_values(value: Value, transform: Callable[[SourceText], str]) -> Value:
+    """Return the tree with `transform` applied to every string value, but not to keys."""
     if isinstance(value, SourceText):
-        changed = change(value)
+        changed = transform(value)
         return value if changed == value else SourceText(changed, value.place, is_plain=False)
     if isinstance(value, list):
-        return [map_string_values(item, change) for item in value]
+        return [map_string_values(item, transform) for item in value]
     if isinstance(value, dict):
-        return {key: map_string_values(item, change) for key, item in value.items()}
+        return {key: map_string_values(item, transform) for key, item in value.items()}
     return value
