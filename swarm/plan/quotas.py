@@ -123,13 +123,13 @@ def describe_quota_excess(
     if _combine_usages(max, (wanted, before)) == before:
         return
     total = _combine_usages(sum, [wanted, compute_user_usage(view, user, excluded_service=spec.name)])
-    if (most := user.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > most:
-        yield f"{format_cores(total.nano_cpus)} CPU, and the quota is {format_cores(most)}"
+    if (limit := user.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > limit:
+        yield f"{format_cores(total.nano_cpus)} CPU, but the quota is {format_cores(limit)}"
     if (
-        (most := user.quota.memory_bytes) is not None
+        (limit := user.quota.memory_bytes) is not None
         and wanted.memory_bytes > before.memory_bytes
-        and total.memory_bytes > most
+        and total.memory_bytes > limit
     ):
-        yield f"{format_size(total.memory_bytes)} of memory, and the quota is {format_size(most)}"
-    if (most := user.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > most:
-        yield f"{total.tasks} tasks, and the quota is {most}"
+        yield f"{format_size(total.memory_bytes)} of memory, but the quota is {format_size(limit)}"
+    if (limit := user.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > limit:
+        yield f"{total.tasks} tasks, but the quota is {limit}"

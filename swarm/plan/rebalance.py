@@ -190,9 +190,9 @@ def _find_next_move(
             movable[task.node_id] = task  # the newest task on the node has the least work to lose
     for source in sorted(movable.keys() & crowds.keys(), key=lambda id: (crowds[id], id), reverse=True):
         if source != target and _improves_balance(crowds[source], crowds[target], paths[source], paths[target]):
-            here, there = counts[source], counts[target]
-            all_tasks = f"{crowds[source][-1]} and {crowds[target][-1]} tasks in all"
-            why = f"{here} of its service on the old node, {there} on the new; {all_tasks}"
+            source_count, target_count = counts[source], counts[target]
+            all_tasks = f"tasks of all services: {crowds[source][-1]} and {crowds[target][-1]}"
+            why = f"tasks of this service: {source_count} on the old node, {target_count} on the new; {all_tasks}"
             if left_behind := list_untracked_state(view, movable[source]):
                 why += f"; leaves behind {format_list([str(state) for state in left_behind])}"
             return movable[source], target, why

@@ -114,9 +114,13 @@ def _iter_inherited_privileges(view: StoreView, spec: ServiceSpec) -> Iterator[R
         seen.add(name)
         for target in list_running_specs(view, service):
             pending.append(target)
-            for one in SPEC_ALLOW_LIST.find_requirements(target.task, AccessContext(target)):
-                if one.is_root_equivalent:
-                    yield evolve(one, option=SIDECAR_OPTION, text=f"the network of {target.name}, which has {one.text}")
+            for requirement in SPEC_ALLOW_LIST.find_requirements(target.task, AccessContext(target)):
+                if requirement.is_root_equivalent:
+                    yield evolve(
+                        requirement,
+                        option=SIDECAR_OPTION,
+                        text=f"the network of service {target.name}, which has {requirement.text}",
+                    )
 
 
 def get_sidecar_target(spec: ServiceSpec) -> str:

@@ -70,9 +70,9 @@ def _check_revision_privileges(
     if not refused:
         return None
     text = (
-        f"revision {revision.number} of {name} was created by {revision.author}, who is no longer allowed to "
-        f"create it: {format_list([*dict.fromkeys(map(_describe_requirement, refused))])}. Remove the setting, "
-        "or approve it with a forced update"
+        f"revision {revision.number} of {name} was created by {revision.author}, who no longer has the "
+        f"permissions that the revision requires: {format_list([*dict.fromkeys(map(_describe_requirement, refused))])}. "
+        "Remove the setting, or approve the revision with a forced update"
     )
     remedy = f"swarm svc inspect {quote_for_shell(name)}\nswarm svc update {quote_for_shell(name)} --force"
     is_urgent = is_deployer and any(one.is_root_equivalent for one in refused)

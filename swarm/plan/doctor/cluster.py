@@ -113,15 +113,15 @@ def _check_root_certificate(
     if cluster.rotation is not None:
         issuer = hash_root_key(cluster.rotation.certificate)
         behind = [one.name for one in examined_nodes if not has_rotated_certificate(one.node, issuer)]
-        waits = f"is waiting for {format_list(behind)}" if behind else "is about to finish"
-        text = f"the rotation of the cluster's root certificate {waits}"
+        rotation_status = f"is waiting for {format_list(behind)}" if behind else "is about to finish"
+        text = f"the rotation of the cluster's root certificate {rotation_status}"
         yield Finding(Check.ROOT, text, "swarm ca show", is_suggestion=True)
     elif (
         cluster.root_certificate
-        and (left_s := parse_root_validity(cluster.root_certificate).not_after - now) < ROOT_VALIDITY_MIN_S
+        and (remaining_s := parse_root_validity(cluster.root_certificate).not_after - now) < ROOT_VALIDITY_MIN_S
     ):
         text = (
-            f"the cluster's root certificate expires in {max(0.0, left_s) / 86400:.0f} days, after which all "
+            f"the cluster's root certificate expires in {max(0.0, remaining_s) / 86400:.0f} days, after which all "
             "connections will fail"
         )
         yield Finding(Check.ROOT, text, "swarm ca rotate")

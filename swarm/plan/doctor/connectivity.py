@@ -120,8 +120,8 @@ def check_connectivity(
     if short:
         size = min(each.size_bytes for _, each in short)
         text = (
-            f"container packets larger than {size:,} bytes are dropped {{}}, but packets of {MESH_MTU:,} bytes "
-            "should pass"
+            f"container packets larger than {size:,} bytes are dropped {{}}; the network must carry packets of "
+            f"{MESH_MTU:,} bytes"
         )
         has_mesh = any(ends[id].has_mesh for one, each in short for id in (one, each.node_id) if id in ends)
         # A network's MTU cannot be changed, so containers need a new network.
@@ -143,13 +143,13 @@ def _describe_overload(nodes: Sequence[ExaminedNode]) -> str:
     """Return a message suffix that names overloaded hosts as another possible cause of the failed probes, or "" if no
     host is overloaded.
     """
-    busy = [end for end in nodes if end.load >= LOAD_PER_CPU_MAX]
-    if not busy:
+    busy_nodes = [node for node in nodes if node.load >= LOAD_PER_CPU_MAX]
+    if not busy_nodes:
         return ""
-    most = max(end.load for end in busy)
+    highest_load = max(node.load for node in busy_nodes)
     return (
-        f"; or these nodes are too busy to respond in time: {format_list([end.name for end in busy])} (load {most:.0f} "
-        "per CPU)"
+        f"; or these nodes are too busy to respond in time: {format_list([node.name for node in busy_nodes])} "
+        f"(load {highest_load:.0f} per CPU)"
     )
 
 

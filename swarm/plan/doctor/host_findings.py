@@ -94,21 +94,19 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
 
     path = quote_for_shell(facts.directory)
     largest = f'df -h {path}; du -xh "$(df --output=target {path} | tail -1)" | sort -h | tail'
-    where = f"the disk that holds {facts.directory}"
+    disk = f"the disk that holds {facts.directory}"
     if facts.disk_problem:
         yield make_finding(
-            Check.DISK_ROOM, f"{where} is not writable: {facts.disk_problem}", f"dmesg | tail -n 20; {largest}"
+            Check.DISK_ROOM, f"{disk} is not writable: {facts.disk_problem}", f"dmesg | tail -n 20; {largest}"
         )
     elif facts.free_bytes < min(FREE_DISK_BYTES_MIN, FREE_SPACE_RATIO_MIN * facts.size_bytes):
         left = f"{facts.free_bytes / 2**20:,.0f} MiB of {facts.size_bytes / 2**20:,.0f} MiB free"
-        yield make_finding(Check.DISK_ROOM, f"{where} is almost full: {left}", largest)
+        yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {left}", largest)
     if facts.files and facts.free_files < FREE_INODE_RATIO_MIN * facts.files:
-        text = f"{where} is running out of inodes: it can hold only {facts.free_files:,} more files"
+        text = f"{disk} is running out of inodes: it can hold only {facts.free_files:,} more files"
         yield make_finding(Check.DISK_FILES, text, f"df -i {path}")
     if is_manager and facts.flush_s > DISK_FLUSH_MAX_S:
-        text = (
-            f"{where} takes {1000 * facts.flush_s:.0f} ms for a small write, which delays every change to the cluster"
-        )
+        text = f"{disk} takes {1000 * facts.flush_s:.0f} ms for a small write, which delays every change to the cluster"
         yield make_finding(Check.DISK_SPEED, text, DISK_LOAD_COMMAND)
     for table in facts.tables:
         if table.name in _KERNEL_TABLE_DESCRIPTIONS and table.used >= KERNEL_TABLE_USAGE_RATIO_MAX * table.limit:
@@ -130,6 +128,6 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
 
 
 def _describe_full_table(table: KernelTable, pid: int) -> tuple[str, str]:
-    words = _KERNEL_TABLE_DESCRIPTIONS[KernelTableName(table.name)]
-    text = f"{table.used:,} of {table.limit:,} {words.name} are in use; at the limit, {words.then}"
-    return text, words.remedy.format(2 * table.limit, pid=pid)
+    description = _KERNEL_TABLE_DESCRIPTIONS[KernelTableName(table.name)]
+    text = f"{table.used:,} of {table.limit:,} {description.name} are in use; at the limit, {description.then}"
+    return text, description.remedy.format(2 * table.limit, pid=pid)

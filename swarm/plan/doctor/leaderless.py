@@ -28,16 +28,24 @@ def diagnose_without_leader(
     baseline: NodeBaseline,
 ) -> Iterator[Finding]:
     """Yield findings for the unreachable managers, followed by findings for the responding manager itself."""
-    needed = f"there is no leader until {voter_count // 2 + 1} of {voter_count} managers are reachable"
-    for one in unreachable_managers:
-        if one.waits_for_key:
+    no_leader_text = f"there is no leader until {voter_count // 2 + 1} of {voter_count} managers are reachable"
+    for manager in unreachable_managers:
+        if manager.waits_for_key:
             yield Finding(
-                Check.MANAGERS, f"{needed}, and this manager is {LOCKED_MESSAGE}", UNLOCK_COMMAND, one.name, on=one.name
+                Check.MANAGERS,
+                f"{no_leader_text}, and this manager is {LOCKED_MESSAGE}",
+                UNLOCK_COMMAND,
+                manager.name,
+                on=manager.name,
             )
             continue
         remedy = f"{START_COMMAND}; swarm unlock" if baseline.is_locked else f"swarm status || {START_COMMAND}"
         yield Finding(
-            Check.MANAGERS, f"{needed}, and this manager is unreachable: {one.problem}", remedy, one.name, on=one.name
+            Check.MANAGERS,
+            f"{no_leader_text}, and this manager is unreachable: {manager.problem}",
+            remedy,
+            manager.name,
+            on=manager.name,
         )
     if not unreachable_managers:
         yield Finding(

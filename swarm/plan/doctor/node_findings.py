@@ -152,10 +152,10 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
 
 def _check_capabilities(examined_node: ExaminedNode) -> Iterator[Finding]:
     """Yield a finding for each capability that the node lacks and that the cluster needs."""
-    for what, why in iter_missing_features(examined_node.node.description) if examined_node.node.number else ():
-        text = f"this node cannot run tasks with {what}: {why}"
+    for feature, reason in iter_missing_features(examined_node.node.description) if examined_node.node.number else ():
+        text = f"this node cannot run tasks with {feature}: {reason}"
         remedy = "nft --version; uname -r; swarm status"
-        yield examined_node.make_finding(Check.OFFER, text, remedy, is_suggestion=why in SETUP_REASONS)
+        yield examined_node.make_finding(Check.OFFER, text, remedy, is_suggestion=reason in SETUP_REASONS)
 
 
 def _build_examination_failure_finding(
@@ -232,7 +232,9 @@ def _check_clock_and_certificate(
     at = baseline.now + baseline.clock_s
     if abs(ahead_s) > CLOCK_SKEW_MAX_S + error_s:
         direction = "ahead of" if ahead_s > 0 else "behind"
-        text = f"this node's clock is {abs(ahead_s):,.1f} s {direction} the other nodes (within {error_s:.2g} s)"
+        text = (
+            f"this node's clock is {abs(ahead_s):,.1f} s {direction} the other nodes (margin of error: {error_s:.2g} s)"
+        )
         if ahead_s < -CERTIFICATE_BACKDATE_S or at + ahead_s > validity.not_after:
             text += ", so the node rejects valid certificates"
         yield examined_node.make_finding(Check.CLOCK, text, "timedatectl set-ntp true")
@@ -242,6 +244,6 @@ def _check_clock_and_certificate(
         return
     last = compute_renewal_time(validity, 1.0)
     if at > last + min(CERTIFICATE_RENEWAL_GRACE_S, (validity.not_after - last) / 2):
-        left = f"{(validity.not_after - at) / 3600:,.1f} hours"
-        text = f"this node's certificate expires in {left} and should have been renewed by now"
+        time_left = f"{(validity.not_after - at) / 3600:,.1f} hours"
+        text = f"this node's certificate expires in {time_left} and should have been renewed by now"
         yield examined_node.make_finding(Check.CERTIFICATE, text, RESTART_COMMAND)

@@ -140,21 +140,26 @@ def _check_transfer_ports(
     """
     ends = {one.node.id: one for one in examined_nodes}
     answers = (
-        (ends[id].name, door, why)
+        (ends[id].name, endpoint, error)
         for id, each in probes.items()
-        for door, why in zip(each.transfers, each.facts.doors[len(each.doors) :], strict=False)
+        for endpoint, error in zip(each.transfers, each.facts.doors[len(each.doors) :], strict=False)
     )
     remedies: dict[tuple[int, bool], str] = {}
-    for asker, door, why in answers:
-        if why:
-            end = ends[door.entry]
-            if (kind := (door.port, end.has_firewalld)) not in remedies:
+    for client_node, endpoint, error in answers:
+        if error:
+            end = ends[endpoint.entry]
+            if (kind := (endpoint.port, end.has_firewalld)) not in remedies:
                 nodes = [one.node for one in examined_nodes]
                 remedies[kind] = build_allow_commands(
-                    f"-p tcp --dport {door.port}", nodes, has_firewalld=end.has_firewalld
+                    f"-p tcp --dport {endpoint.port}", nodes, has_firewalld=end.has_firewalld
                 )
-            text = f"{asker} cannot fetch images and volumes from this node: TCP port {door.port}: {truncate_node_text(why)}"
-            yield Finding(Check.TRANSFER_PORT, text, remedies[kind], end.name, end.name, (asker,), is_suggestion=True)
+            text = (
+                f"{client_node} cannot fetch images and volumes from this node: "
+                f"TCP port {endpoint.port}: {truncate_node_text(error)}"
+            )
+            yield Finding(
+                Check.TRANSFER_PORT, text, remedies[kind], end.name, end.name, (client_node,), is_suggestion=True
+            )
 
 
 @frozen
@@ -220,12 +225,12 @@ def _check_published_ports(
                 f"suggests a problem with one of its tasks: {truncate_node_text(failed[0])}"
             )
             yield Finding(Check.PUBLISHED_PORT, text, f"swarm svc ps {quote_for_shell(port.service)}")
-    for entry, found in closed.items():
-        text = f"published ports do not respond through this node: {format_list([*map(str, sorted(found))])}"
+    for entry, closed_ports in closed.items():
+        text = f"published ports do not respond through this node: {format_list([*map(str, sorted(closed_ports))])}"
         remedy = "iptables -L -nv; nft list ruleset; swarm status"
         yield Finding(
             Check.PUBLISHED_PORT,
-            f"{text} ({truncate_node_text(next(iter(found.values())))})",
+            f"{text} ({truncate_node_text(next(iter(closed_ports.values())))})",
             remedy,
             names[entry],
             names[entry],

@@ -145,16 +145,16 @@ def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, 
             yield f"cannot be moved to {format_node_name(view, move.target)}: {move.error}", [move.source, move.target]
     elif (recovery := copies.recovery) is not None:
         if recovery.error:
-            where = format_node_name(view, recovery.node_id)
-            yield f"is lost, and its copy on {where} cannot replace it: {recovery.error}", [recovery.node_id]
+            node_name = format_node_name(view, recovery.node_id)
+            yield f"is lost, and failover to its copy on {node_name} failed: {recovery.error}", [recovery.node_id]
     elif copies.round is not None:
         if copies.round.error:
             source, target = copies.round.source, copies.round.target
             yield f"cannot be copied to {format_node_name(view, target)}: {copies.round.error}", [source, target]
     elif copies.rule.count and assess_replicas(view, volume):
         has_own_finding = copies.failure is not None or find_volume_problem(view, volume) is not None
-        if not has_own_finding and (why := find_replication_error(view, volume)):
-            yield f"is not being copied: {why}", volume.nodes
+        if not has_own_finding and (reason := find_replication_error(view, volume)):
+            yield f"is not being copied: {reason}", volume.nodes
     for lost in copies.lost:
         if lost.error:
             yield f"has older data on {lost.hostname} that could not be set aside: {lost.error}", [lost.node_id]

@@ -53,7 +53,7 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     owners = [find_owner_stack(name, known) for name in names]
     if any(not owner or _is_within_stacks(owner, own) for owner in owners):
         return ""
-    reason = f"belongs to the stack {min(owners)}" if owners else "has no name that shows which stack it belongs to"
+    reason = f"belongs to the stack {min(owners)}" if owners else "is not named after a stack"
     example = f"{own[0]}-app" if own else "app"
     return f"image {image} is a local image that {reason}; use an image from a registry, or one named like {example}"
 

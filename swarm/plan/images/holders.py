@@ -42,5 +42,5 @@ def explain_unreachable_holders(
     if ready_holders:
         have = "have" if ready_holders[1:] else "has"
         return f"{prefix}{join_with_and(ready_holders)} {have} the image, but TCP port {port} is not reachable; see docs/ports.md"
-    only = ", the only node that has it, does" if not unreachable_holders[1:] else ", which have it, do"
-    return f"{prefix}{join_with_and(unreachable_holders)}{only} not answer"
+    only = ", the only node that has the image, does" if not unreachable_holders[1:] else ", which have the image, do"
+    return f"{prefix}{join_with_and(unreachable_holders)}{only} not respond"

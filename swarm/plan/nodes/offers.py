@@ -18,13 +18,13 @@ from swarm.model.specs import NodeDescription
 NOT_ROOT_REASON = "the node does not run as root"
 ENGINE_OWN_NETWORK_REASON = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
 ENGINE_REMOTE_REASON = "the Docker Engine may run on another machine"
-ENGINE_PODMAN_REASON = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
+ENGINE_PODMAN_REASON = "Podman removes a network's bridge when no container is attached, unlike Docker Engine"
 SETUP_REASONS = frozenset({NOT_ROOT_REASON, ENGINE_OWN_NETWORK_REASON, ENGINE_REMOTE_REASON, ENGINE_PODMAN_REASON})
 """The reasons for a missing feature that result from the node's intended configuration. Any other reason indicates a fault.
 """
 _PLUGIN_DESCRIPTIONS = {
     MESH_PLUGIN: "ports that are published on every node",
-    NETWORK_PLUGIN: "networks of the cluster",
+    NETWORK_PLUGIN: "cluster networks",
 }
 
 

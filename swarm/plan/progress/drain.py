@@ -68,18 +68,23 @@ def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[
         # volumes would count as drained in that window.
         pending = [volume for move in find_drain_moves(view) for volume in move.volumes if volume.nodes == [node.id]]
         return [
-            f"volume {one.name} is about to move"
-            + (f" (last attempt: {one.move_failure.error})" if one.move_failure else "")
-            for one in pending
+            f"volume {volume.name} is about to move"
+            + (f" (last attempt: {volume.move_failure.error})" if volume.move_failure else "")
+            for volume in pending
         ]
     return found
 
 
 def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:
     failures = [
-        (one.name, one.move_failure) for one in view.volumes.all() if one.move_failure and one.nodes == [node_id]
+        (volume.name, volume.move_failure)
+        for volume in view.volumes.all()
+        if volume.move_failure and volume.nodes == [node_id]
     ]
-    return [f"volume {name} did not move to {format_node_name(view, it.target)}: {it.error}" for name, it in failures]
+    return [
+        f"volume {name} did not move to {format_node_name(view, failure.target)}: {failure.error}"
+        for name, failure in failures
+    ]
 
 
 def _describe_unplaced_replacement(view: StoreView, task: Task) -> str:

@@ -99,7 +99,7 @@ def _examine_service(
     if service is None:
         return _build_removal_progress(view, service_id, tuple(view.tasks_of_service(service_id)))
     if service.spec.schedule is not None:
-        text = "its schedule is paused" if service.spec.schedule.is_paused else "runs on its schedule"
+        text = "the schedule is paused" if service.spec.schedule.is_paused else "runs on its schedule"
         return ServiceProgress(service_id, _MODE_NAMES[type(service.spec.mode)], 0, 0, True, text=text)
     tasks = yield from list_tasks_in_slices(view, service_id)
     is_steady = view.get_task_change_count(service_id) == changes
@@ -203,7 +203,7 @@ def _describe_final_failure(service: Service, counts: SlotCounts) -> str:
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
         return "the update failed and was rolled back"
     if counts.lost and counts.served + counts.lost >= counts.desired and not _is_updating(service):
-        return f"{counts.lost} of {counts.desired} tasks ended and are not restarted"
+        return f"{counts.lost} of {counts.desired} tasks ended and will not be restarted"
     return ""
 
 
@@ -214,7 +214,7 @@ def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_STARTED else "updated"
         if counts.served == counts.desired and not counts.stopping:
-            others.append("watching the new tasks")
+            others.append("monitoring the new tasks for failures")
     if counts.surplus:
         others.append(f"{counts.surplus} extra")
     if counts.stopping:

@@ -76,7 +76,7 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
     if first_task.wait_text:
         return f"{slot_name}{others} is {first_task.wait_text}, which is not making progress"
     is_done = first_task.status.state is TaskState.COMPLETE
-    job = ": to run a program that exits on its own, create a job with --mode replicated-job" if is_done else ""
+    job = ": to run a program that exits on its own, create a job with `--mode replicated-job`" if is_done else ""
     return f"{slot_name}{others} {describe_termination(first_task)} repeatedly{job}"
 
 

@@ -57,14 +57,14 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
     if not isinstance(spec.task.runtime, ContainerSpec):
         is_checked = isinstance(spec.task.runtime, ProcessSpec) and spec.task.runtime.health is not None
         return (
-            "its health check has not succeeded yet" if is_checked and task.status.state is TaskState.STARTING else ""
+            "the health check has not succeeded yet" if is_checked and task.status.state is TaskState.STARTING else ""
         )
     match task.status.state:
         case TaskState.PREPARING:
-            joined = "joining its network, and " if spec.task.networks else ""
-            return f"{joined}pulling its image if the node does not have it"
+            joined = "joining the network and " if spec.task.networks else ""
+            return f"{joined}pulling the image if it is not on the node"
         case TaskState.STARTING:
-            return "waiting for its health check to pass, if it has one"
+            return "waiting for the health check, if any, to pass"
     return ""
 
 

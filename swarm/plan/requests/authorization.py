@@ -101,7 +101,7 @@ def _authorize_file_content_change(view: StoreView, user: User, file: ClusterFil
     for service in find_current_consumers(view, view.files.find_name_consumers(file.kind, file.name), uses_file):
         name = service.spec.name
         if not owns_name(user, name):
-            hint = f"an admin can change it, or give {name} a {file.kind.value} of its own"
+            hint = f"ask an admin to make the change, or to give service {name} its own {file.kind.value}"
             text = f"{user.name} may not {action} {name} of another stack uses it"
             raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
         refuse_requirements(user, find_root_access(view, user, service.spec), f"{action} {name} uses it and has")
@@ -130,19 +130,22 @@ def _authorize_revision(view: StoreView, user: User, revision: Revision) -> None
     spec, former = revision.spec, _find_current_spec(view, revision.service_id)
     refuse_requirements(user, find_refused_requirements(view, user, spec, former), service=spec.name)
     if refusal := describe_image_refusal(view, user, spec, former):
-        hint = f"an admin can set it with swarm svc update {spec.name} --image, and later deploys may keep it"
+        hint = (
+            f"an admin can set the image with `swarm svc update {spec.name} --image`; "
+            "you may then keep that image in later deploys"
+        )
         raise SwarmError(ErrorCode.DENIED, f"{user.name} may not use --image: {refusal}", {"hint": hint})
     _refuse_replication(user, find_newly_replicated_volume(view, user, revision.service_id, spec, former))
     _check_quota(view, user, spec, former)
 
 
 def _check_quota(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> None:
-    raise_quota = f"an admin can change the quota with `swarm user update {user.name} --quota`"
-    if unstated := find_missing_limits(view, user, spec, old_spec):
-        text = f"{user.name} has a quota for {' and '.join(unstated)}, so service {spec.name} needs a limit"
-        flags = " ".join(f"--limit-{resource} AMOUNT" for resource in unstated)
-        hint = f"add {flags}, or deploy.resources.limits in a Compose file; {raise_quota}"
+    quota_hint = f"an admin can change the quota with `swarm user update {user.name} --quota`"
+    if missing_limits := find_missing_limits(view, user, spec, old_spec):
+        text = f"{user.name} has a quota for {' and '.join(missing_limits)}, so service {spec.name} must set a resource limit"
+        flags = " ".join(f"--limit-{resource} AMOUNT" for resource in missing_limits)
+        hint = f"add {flags}, or deploy.resources.limits in a Compose file; {quota_hint}"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
     if excess := [*describe_quota_excess(view, user, spec, old_spec)]:
         text = f"with service {spec.name}, the stacks of {user.name} would use {'; '.join(excess)}"
-        raise SwarmError(ErrorCode.DENIED, text, {"hint": f"scale down or remove other services; {raise_quota}"})
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": f"scale down or remove other services; {quota_hint}"})

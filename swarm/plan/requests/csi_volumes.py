@@ -47,7 +47,7 @@ def find_csi_volume(view: StoreView, name: str) -> CsiVolume:
     """Return the CSI volume with this name. Raises NOT_FOUND if there is none."""
     found = view.volumes.of_drivers.get_by_name(name)
     if found is None:
-        hint = f"create it with swarm volume create {name} --driver NAME"
+        hint = f"run `swarm volume create {name} --driver NAME` to create the volume"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no CSI volume {quote_input(name)}", {"hint": hint})
     return found
 
@@ -57,7 +57,7 @@ def create_csi_volume(view: StoreView, spec: CsiVolumeSpec, now: Instant, ids: I
     if wrong := [*_find_spec_problems(view, spec)]:
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
     if view.volumes.of_drivers.get_by_name(spec.name) is not None:
-        hint = f"inspect it with swarm volume inspect {spec.name}"
+        hint = f"run `swarm volume inspect {spec.name}` to see the existing volume"
         raise SwarmError(ErrorCode.EXISTS, f"volume {spec.name} already exists", {"hint": hint})
     return (Create(CsiVolume(ids.new(), spec, created_at=now)),)
 
@@ -82,11 +82,11 @@ def _find_spec_problems(view: StoreView, spec: CsiVolumeSpec) -> Iterator[str]:
         yield "the size must not be negative or exceed the maximum size"
     for key in spec.options:
         if any(word in key.lower() for word in _SECRET_WORDS):
-            yield f"option {key} would be visible to everyone: store it in a secret and add --secret {key}=NAME"
+            yield f"option {key} would be visible to everyone: store its value in a secret and add `--secret {key}=NAME`"
     for name in spec.secrets.values():
         file = view.files.get_latest(FileKind.SECRET, name)
         if file is None:
-            yield f"there is no secret {quote_input(name)}: swarm secret create {name} FILE"
+            yield f"there is no secret {quote_input(name)}; create it with `swarm secret create {name} FILE`"
         elif file.driver:
             yield (
                 f"secret {name} can only be used by tasks, because its content comes from secret driver {file.driver}"

@@ -29,7 +29,7 @@ def resolve_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSp
     full = list_networks_without_vip(view, allocate_vip_numbers(view, evolve(stored, spec=virtual)))
     if full:
         return listed, (
-            f"{_describe_exhausted_network(full[0], spec.name)}: the service name resolves to the addresses of all its tasks",
+            f"{_describe_exhausted_network(full[0], spec.name)}, so the service name resolves to the addresses of all its tasks",
         )
     return virtual, ()
 

@@ -46,7 +46,7 @@ def find_removal_blockers(
         yield f"{kind} {name} is used by {_format_services(current_consumers)}", commands
     if unfinished:
         text = f"an unfinished update of {_format_services(unfinished)} may roll back to {kind} {name}"
-        yield text, "remove it after the update has finished"
+        yield text, "try again after the update has finished"
 
 
 def refuse_if_blocked(blockers: Sequence[tuple[str, str]]) -> None:

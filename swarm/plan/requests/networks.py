@@ -74,7 +74,7 @@ def build_network(view: StoreView, request: CreateNetworkParameters, now: Instan
     """Validate the request and allocate a subnet. Return the new network, and warnings for the operator."""
     taken = view.networks.get_by_name(request.name)
     if taken is not None:
-        hint = f"inspect it with swarm network inspect {taken.name}"
+        hint = f"run `swarm network inspect {taken.name}` to see the existing network"
         raise SwarmError(ErrorCode.EXISTS, f"network {taken.name} already exists", {"hint": hint})
     problem = find_name_problem(request.name, "network") or find_metadata_problem(measure_metadata(request.labels))
     if request.name.casefold() in RESERVED_NETWORK_NAMES:
@@ -240,9 +240,12 @@ def _warn_about_chosen_subnet(network: Network) -> Iterator[str]:
 
 def _warn_if_too_few_nodes_fit(view: StoreView, network: Network) -> Iterator[str]:
     """Yield a warning if the subnet cannot hold all nodes, even if it came from the cluster's configured address pools."""
-    subnet, room, nodes = network.subnet, compute_node_number_max(network), len(view.nodes())
-    if room < nodes:
-        yield f"subnet {subnet} has addresses for {room} nodes, and the cluster has {nodes}; only {room} can run tasks on it"
+    subnet, nodes_max, node_count = network.subnet, compute_node_number_max(network), len(view.nodes())
+    if nodes_max < node_count:
+        yield (
+            f"subnet {subnet} has addresses for {nodes_max} nodes, but the cluster has {node_count}; "
+            f"only {nodes_max} can run tasks on this network"
+        )
 
 
 def remove_networks(view: StoreView, names: Iterable[str]) -> tuple[tuple[Network, ...], Transaction]:
@@ -294,7 +297,7 @@ def warn_about_unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator
         names = ", ".join(use.name for use in spec.task.networks)
         yield (
             f"the service's ports are not published: the service is on internal networks only ({names}); add "
-            "another network with --network-add"
+            "another network with `--network-add`"
         )
 
 
@@ -303,7 +306,7 @@ def find_network(view: StoreView, name: str) -> Network:
     """Return the network with this name. Raises NOT_FOUND if there is none."""
     network = view.networks.get_by_name(name)
     if network is None:
-        hint = "list networks with swarm network ls, or create one with swarm network create NAME"
+        hint = "list networks with `swarm network ls`, or create one with `swarm network create NAME`"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no network {quote_input(name)}", {"hint": hint})
     return network
 
@@ -324,14 +327,17 @@ def _describe_encryption(view: StoreView) -> str:
     WireGuard.
     """
     able = [node for node in view.nodes() if NETWORK_PLUGIN in node.description.plugins]
-    without = sorted(format_node_name(view, node.id) for node in able if TUNNEL_PLUGIN not in node.description.plugins)
-    if not without:
+    unencrypted_nodes = sorted(
+        format_node_name(view, node.id) for node in able if TUNNEL_PLUGIN not in node.description.plugins
+    )
+    if not unencrypted_nodes:
         return ENCRYPTED_STATUS if able else ""
-    if len(without) == len(able):
+    if len(unencrypted_nodes) == len(able):
         return "no"
-    more = f" and {len(without) - LISTED_NODES_MAX} more" if len(without) > LISTED_NODES_MAX else ""
+    more = f" and {len(unencrypted_nodes) - LISTED_NODES_MAX} more" if len(unencrypted_nodes) > LISTED_NODES_MAX else ""
     return (
-        f"partly: {', '.join(without[:LISTED_NODES_MAX])}{more} {'has' if len(without) == 1 else 'have'} no WireGuard"
+        f"partly: {', '.join(unencrypted_nodes[:LISTED_NODES_MAX])}{more} "
+        f"{'has' if len(unencrypted_nodes) == 1 else 'have'} no WireGuard"
     )
 
 

@@ -90,7 +90,10 @@ def remove_node(
         hint = f"run `swarm node drain {name}` first"
         if node.status.state is not NodeState.READY:
             hint = f"try again in {SAFE_REPLACEMENT_DELAY_S:.0f} s: a disconnected node kills these tasks itself"
-        text = f"node {name} may still run tasks that must never run twice (--at-most-one): {names or 'of a removed service'}"
+        text = (
+            f"node {name} may still run tasks that must never run twice (--at-most-one): "
+            f"{names or 'tasks of a removed service'}"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     if not force and (
         volumes := [
@@ -101,7 +104,7 @@ def remove_node(
         raise SwarmError(
             ErrorCode.PRECONDITION,
             text,
-            {"hint": f"swarm node rm --force {name} removes the node anyway and abandons the data"},
+            {"hint": f"run `swarm node rm --force {name}` to remove the node anyway and abandon the data"},
         )
     left = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
     return node, (*abandon_node_volumes(view, node), *left)
@@ -114,7 +117,7 @@ def fence_node(view: StoreView, name_or_id: str, now: Instant) -> tuple[Node, Tr
     if node.status.state is not NodeState.DOWN:
         hint = f"to move the node's tasks, run `swarm node drain {name}`"
         if node.status.state is not NodeState.READY:
-            hint = "try again once swarm node ls shows it as Down"
+            hint = "try again once `swarm node ls` shows the node as Down"
         text = f"node {name} is {node.status.state.name.lower()}; only a node that is down can be fenced"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     return node, build_fence_transaction(view, node, now)

@@ -55,7 +55,9 @@ def assign_published_ports(view: StoreView, spec: ServiceSpec, id: ServiceId | N
     found = evolve(spec, ports=tuple(ports))
     for problem in _find_port_conflicts(view, id, found):
         raise SwarmError(
-            ErrorCode.EXISTS, problem, {"hint": "publish another port, or use --publish TARGET to get a free one"}
+            ErrorCode.EXISTS,
+            problem,
+            {"hint": "publish another port, or use `--publish TARGET` to have a free port assigned"},
         )
     return found
 
@@ -127,7 +129,7 @@ def _find_port_conflicts(view: StoreView, id: ServiceId | None, spec: ServiceSpe
             yield f"port {_format_port(key)} is published on every node by service {_get_service_name(view, holder)}"
         others = [user for user in view.published.get_host_port_consumers(key) if user != id]
         if others:
-            yield f"port {_format_port(key)} is in use on the nodes of service {_get_service_name(view, others[0])}"
+            yield f"port {_format_port(key)} is in use on the nodes that run service {_get_service_name(view, others[0])}"
         if port.protocol is PortProtocol.TCP and port.published in _list_manager_ports(view):
             yield f"port {_format_port(key)} is reserved: the managers listen on it"
         if port.protocol is PortProtocol.UDP and port.published in _list_tunnel_ports(view):

@@ -151,8 +151,10 @@ def _require_rotation_support(view: StoreView) -> None:
         if node.description.version < ROOT_ROTATION_VERSION and node.description.hostname
     ]
     if older:
-        runs = f"node {older[0]} runs" if len(older) == 1 else f"nodes {', '.join(older[:LISTED_NODES_MAX])} run"
-        text = f"{runs} an older version of swarm that does not support root rotation"
+        subject_and_verb = (
+            f"node {older[0]} runs" if len(older) == 1 else f"nodes {', '.join(older[:LISTED_NODES_MAX])} run"
+        )
+        text = f"{subject_and_verb} an older version of swarm that does not support root rotation"
         hint = "upgrade every node first; if one is permanently lost, run `swarm node rm --force NAME`"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 

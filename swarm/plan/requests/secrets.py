@@ -80,7 +80,7 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
         raise SwarmError(
             ErrorCode.INVALID,
             text,
-            {"hint": "run swarm svc update NAME --force to start new tasks that fetch it from the driver"},
+            {"hint": "run `swarm svc update NAME --force` to start new tasks that fetch the content from the driver"},
         )
     volumes = [one.id for one in view.volumes.of_drivers.all() if newest.name in one.spec.secrets.values()]
     if request.driver and volumes and newest.kind is FileKind.SECRET:
@@ -183,14 +183,14 @@ def _check_transaction_size(file: ClusterFile, transaction: Transaction, service
     size = len(encode_transactions((transaction,))) if transaction else 0
     if size <= ENTRY_BYTES_MAX:
         return
-    what, new = f"{file.kind.value} {file.name}", f"{file.name}-{file.number}"
+    file_label, new_name = f"{file.kind.value} {file.name}", f"{file.name}-{file.number}"
     raise SwarmError(
         ErrorCode.INVALID,
-        f"the new content of {what} and the update of {service_count} services that use it total {size} bytes; the "
-        f"limit for one change is {ENTRY_BYTES_MAX}",
+        f"the new content of {file_label} and the update of {service_count} services that use it total {size} bytes; the "
+        f"limit for one change is {ENTRY_BYTES_MAX} bytes",
         {
-            "hint": f"swarm {file.kind.value} create {new} FILE, then swarm svc update NAME --{file.kind.value}-rm {file.name} "
-            f"--{file.kind.value}-add {new}:{file.name}, one service at a time"
+            "hint": f"run `swarm {file.kind.value} create {new_name} FILE`, then `swarm svc update NAME "
+            f"--{file.kind.value}-rm {file.name} --{file.kind.value}-add {new_name}:{file.name}` for one service at a time"
         },
     )
 
@@ -223,16 +223,18 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
 def _make_missing_files_error(
     view: StoreView, spec: ServiceSpec, subject: str, references: Sequence[FileReference]
 ) -> SwarmError:
-    named: dict[str, str] = {}
+    missing_files: dict[str, str] = {}
     """The command to suggest for each missing secret or config."""
     for use in references:
-        what = f"{use.kind.value} {use.name}"
+        file_label = f"{use.kind.value} {use.name}"
         if view.files.get_latest(use.kind, use.name) is None:
-            named[what] = f"swarm {use.kind.value} create {use.name} FILE"
+            missing_files[file_label] = f"swarm {use.kind.value} create {use.name} FILE"
         else:
-            named[f"version {use.number} of {what}"] = f"swarm svc update {spec.name} --{use.kind.value}-add {use.name}"
-    text = f"{subject} needs {', '.join(named)}, which {'does' if len(named) == 1 else 'do'} not exist"
-    return SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "; ".join(named.values())})
+            missing_files[f"version {use.number} of {file_label}"] = (
+                f"swarm svc update {spec.name} --{use.kind.value}-add {use.name}"
+            )
+    text = f"{subject} needs {', '.join(missing_files)}, which {'does' if len(missing_files) == 1 else 'do'} not exist"
+    return SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "; ".join(missing_files.values())})
 
 
 def build_version_guards(view: StoreView, spec: ServiceSpec) -> Transaction:
@@ -348,8 +350,9 @@ def get_config_content(view: StoreView, name: str, number: FileNumber) -> Config
     versions = {file.number: file for file in view.files.get_versions(FileKind.CONFIG, name)}
     file = newest if number == LATEST_FILE_NUMBER else versions.get(number)
     if file is None:
-        kept = ", ".join(map(str, versions))
+        stored_versions = ", ".join(map(str, versions))
         raise SwarmError(
-            ErrorCode.NOT_FOUND, f"config {newest.name} has no version {number}; the stored versions are {kept}"
+            ErrorCode.NOT_FOUND,
+            f"config {newest.name} has no version {number}; the stored versions are {stored_versions}",
         )
     return ConfigContent(file.number, file.data)

@@ -108,7 +108,7 @@ def _warn_about_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Itera
 
 
 def _suggest_failover_protection(volume: str) -> str:
-    return f"use --at-most-one, or turn automatic failover off first: swarm volume update {volume} --on-loss wait"
+    return f"use --at-most-one, or first turn off automatic failover with `swarm volume update {volume} --on-loss wait`"
 
 
 def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
@@ -151,8 +151,8 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
             or "this requires nftables and iproute2 on a Linux node that runs as root"
         )
         return [
-            f"no node can currently serve ingress ports; the tasks will stay pending until one can: {why}; or add "
-            "mode=host"
+            f"no node can currently serve ingress ports; the tasks will stay pending until one can: {why}; "
+            "alternatively, publish the ports with `mode=host`"
         ]
     resources = spec.task.resources
     limits = list_cgroup_controllers(resources.limits.nano_cpus, resources.limits.memory_bytes, resources.pids_limit)
@@ -160,7 +160,7 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
     if missing:
         return [
             f"no node can currently enforce these limits on a whole task: {', '.join(missing)}; this requires "
-            "a node that runs as root or in a writable control group"
+            "a daemon that runs as root or in a writable cgroup"
         ]
     return []
 
@@ -268,14 +268,16 @@ def rollback_service(
         )
         # An automatic rollback clears `previous`, because the revision that it replaced has failed.
         was_rolled_back = any(revision.number != service.revision for revision in view.revisions_of(service.id))
-        why = "was already rolled back automatically" if was_rolled_back else "has no earlier revision to roll back to"
-        raise SwarmError(ErrorCode.PRECONDITION, f"service {name} {why}", {"hint": hint} if was_rolled_back else {})
+        reason = (
+            "was already rolled back automatically" if was_rolled_back else "has no earlier revision to roll back to"
+        )
+        raise SwarmError(ErrorCode.PRECONDITION, f"service {name} {reason}", {"hint": hint} if was_rolled_back else {})
     revision = view.revision(service.id, number)
     if revision is None:
-        kept = ", ".join(str(revision.number) for revision in view.revisions_of(service.id))
+        stored_revisions = ", ".join(str(revision.number) for revision in view.revisions_of(service.id))
         raise SwarmError(
             ErrorCode.NOT_FOUND,
-            f"service {service.spec.name} has no revision {number}; the stored revisions are {kept}",
+            f"service {service.spec.name} has no revision {number}; the stored revisions are {stored_revisions}",
         )
     status = None
     if not is_job(revision.spec):
@@ -310,8 +312,13 @@ def start_run(view: StoreView, name_or_id: str, author: NodeId, now: Instant) ->
     changed = start_manual_run(view, service, now, author)
     if changed is service:
         active_run = next((str(run.number) for run in service.runs if run.is_open), "")
-        hint = f"check it with swarm svc runs {name}; swarm svc update {name} --force stops it and starts another"
-        text = f"run {active_run} of {name} is still in progress, and its schedule does not allow overlapping runs"
+        hint = (
+            f"check the run with `swarm svc runs {name}`, "
+            f"or stop it and start a new run with `swarm svc update {name} --force`"
+        )
+        text = (
+            f"run {active_run} of {name} is still in progress, and the job's schedule does not allow overlapping runs"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     return changed, changed.runs[-1].number or changed.job_iteration + 2
 

@@ -35,8 +35,8 @@ def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
         return
     older = list_older_managers(view, needed)
     if older:
-        runs = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
-        text = f"{runs} an older version of swarm that does not support this change"
+        subject_and_verb = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
+        text = f"{subject_and_verb} an older version of swarm that does not support this change"
         hint = "upgrade every manager first; if one is permanently lost, run `swarm node rm --force NAME`"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
@@ -60,7 +60,7 @@ def set_change_authors(view: StoreView, transaction: Transaction, author: NodeId
 
 def make_out_of_date_error(name: str) -> SwarmError:
     """Return the error for a client that tries to update an object based on a stale version."""
-    return SwarmError(ErrorCode.OUT_OF_DATE, f"{name} was changed in the meantime; read it again and retry")
+    return SwarmError(ErrorCode.OUT_OF_DATE, f"{name} was changed in the meantime; retry with the current version")
 
 
 _ERROR_CODE_BY_REFUSAL = {

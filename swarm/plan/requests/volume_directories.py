@@ -128,7 +128,7 @@ def promote_directory(
         choices = [(one, _find_same_snapshot(one, chosen)) for one in group]
     promoted = {one.name: _promote_directory_on_node(view, one, node, directory, ids) for one, directory in choices}
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]
-    reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to other data")
+    reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to a different data directory")
     for one, directory in choices:
         if directory is None or not directory.is_mounted_path:  # tasks on other nodes are stopped by the planner
             tasks = [
@@ -142,8 +142,8 @@ def _find_same_snapshot(volume: Volume, directory: VolumeDirectory) -> VolumeDir
     found = find_directory(volume, directory.node_id, directory.location)
     if found is None:
         text = (
-            f"volume {volume.name} is used together with {directory.volume}, but the chosen node has no replica of the same "
-            "snapshot"
+            f"volume {volume.name} is used together with volume {directory.volume}, but the chosen node has "
+            "no replica of the same snapshot"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "choose another replica"})
     return found
@@ -191,15 +191,19 @@ def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Ins
     """Return the transaction for `volume update --home`, with which the operator declares which nodes have the data."""
     problem = find_volume_name_problem(name)
     if problem or not nodes:
-        raise SwarmError(ErrorCode.INVALID, problem or f"volume {name} needs a node: --home NODE")
-    chosen = {node.id: node for node in (find_node(view, who) for who in dict.fromkeys(nodes))}
+        raise SwarmError(
+            ErrorCode.INVALID, problem or f"volume {name} needs a primary node: specify one with `--home NODE`"
+        )
+    chosen = {node.id: node for node in (find_node(view, name_or_id) for name_or_id in dict.fromkeys(nodes))}
     for task in find_active_consumers(view, name):
         if task.node_id not in chosen:
             service = view.service(task.service_id)
-            who = service.spec.name if service else task.service_id
-            text = f"service {who} uses volume {name} on {format_node_name(view, task.node_id)}"
+            service_name = service.spec.name if service else task.service_id
+            text = f"service {service_name} uses volume {name} on {format_node_name(view, task.node_id)}"
             raise SwarmError(
-                ErrorCode.PRECONDITION, text, {"hint": f"stop the service first with `swarm svc scale {who}=0`"}
+                ErrorCode.PRECONDITION,
+                text,
+                {"hint": f"stop the service first with `swarm svc scale {service_name}=0`"},
             )
     stored = view.volumes.get_by_name(name)
     volume = cancel_move(stored or Volume(name, created_at=now))
@@ -293,5 +297,7 @@ def check_primaries(
             )
             text = f"cannot prune volume {volume.name} now: node {format_node_name(view, home.node_id)} {why}"
             raise SwarmError(
-                ErrorCode.PRECONDITION, text, {"hint": f"see what is left with swarm volume inspect {volume.name}"}
+                ErrorCode.PRECONDITION,
+                text,
+                {"hint": f"run `swarm volume inspect {volume.name}` to list the remaining directories"},
             )

@@ -82,7 +82,7 @@ def find_volume(view: StoreView, name: str) -> Volume:
     """Return the local volume with this name. Raises NOT_FOUND if there is none."""
     found = view.volumes.get_by_name(name)
     if found is None or found.is_unlisted:
-        hint = "list volumes with swarm volume ls; a volume appears there once a task has used it"
+        hint = "list volumes with `swarm volume ls`; a volume is listed once a task has used it"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume {quote_input(name)}", {"hint": hint})
     return found
 
@@ -118,7 +118,7 @@ def remove_volumes(
     found = [find_volume_view(view, name) for name in dict.fromkeys(names)]
     used = [one for one in found if one.services]
     if used:
-        text = "; ".join(f"volume {one.volume.name} is used by {', '.join(one.services)}" for one in used)
+        text = "; ".join(f"volume {entry.volume.name} is used by {', '.join(entry.services)}" for entry in used)
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "remove the services or their mounts first"})
     changes: list[Change] = []
     for one in found:
@@ -151,7 +151,7 @@ def _mark_volume_unlisted(volume: Volume) -> Volume:
 def _format_primary_node(view: StoreView, primary: VolumePrimary) -> str:
     node = find_data_node(view, primary)
     if not primary.node_id:
-        return "(no node has reported its newest data)"
+        return "(no node has reported the volume's newest data)"
     if node is None:
         return f"{primary.hostname or primary.node_id} (left the cluster)"
     state = "" if node.status.state is NodeState.READY else f" ({node.status.state.name.lower()})"
@@ -214,10 +214,10 @@ def _merge_replication_policy(old_rule: ReplicationPolicy, request: SetReplicati
         raise SwarmError(ErrorCode.INVALID, text)
     max_age_s = old_rule.max_age_s if request.max_age_s is None else request.max_age_s or None
     if count and max_age_s is not None and not every_s <= max_age_s < math.inf:
-        text = f"a maximum age of {max_age_s:g} s would rule out copies that are made every {every_s:g} s"
+        text = f"the maximum copy age ({max_age_s:g} s) must be finite and at least the copy interval ({every_s:g} s)"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": "raise --copy-max-age, or set it to 0 for the default"})
     if count == 0 and (request.every_s is not None or request.max_age_s or request.on_loss is FailoverPolicy.COPY):
-        text = f"volume {request.name} has no copies for this setting to apply to"
+        text = f"volume {request.name} has no copies, and this setting applies only to copies"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "add --copies 1"})
     return ReplicationPolicy(count, every_s, on_loss, max_age_s) if count else ReplicationPolicy()
 
@@ -230,10 +230,10 @@ def _require_at_most_one(view: StoreView, name: str) -> None:
     for service in find_consumer_services(view, name):
         is_external = name in find_local_volumes(service.spec) - find_owned_volumes(service.spec)
         if not (service.spec.at_most_one or is_external or isinstance(service.spec.mode, ReplicatedJob)):
-            who = service.spec.name
+            service_name = service.spec.name
             text = (
-                f"service {who} would keep running on a disconnected node, and would run twice once it starts from "
-                "the copy"
+                f"service {service_name} would keep running on a disconnected node, so it would run twice after a "
+                "failover to the volume's copy"
             )
-            hint = f"run `swarm svc update {who} --at-most-one`, so that a disconnected node stops the task"
+            hint = f"run `swarm svc update {service_name} --at-most-one`, so that a disconnected node stops the task"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -48,21 +48,21 @@ def group_by_affinity(
         parts.setdefault((names, in_use, task.id if is_alone else ""), []).append(task)
     for (_, in_use, _), part in parts.items():
         slot = part[0].slot
-        stay = _intersect_affinities(
+        affinity = _intersect_affinities(
             compute_volume_affinity(view, service, spec, slot, claims), compute_sidecar_affinity(view, spec, slot)
         )
-        stay = _intersect_affinities(
-            _intersect_affinities(stay, compute_network_owner_affinity(view, spec, slot)),
+        affinity = _intersect_affinities(
+            _intersect_affinities(affinity, compute_network_owner_affinity(view, spec, slot)),
             compute_csi_affinity(view, spec, part[0], claims),
         )
-        if stay is not None and in_use & stay.nodes:
-            stay = evolve(
-                stay,
-                nodes=stay.nodes - in_use,
-                text=f"{stay.text}, where an earlier task is still using the volume",
+        if affinity is not None and in_use & affinity.nodes:
+            affinity = evolve(
+                affinity,
+                nodes=affinity.nodes - in_use,
+                text=f"{affinity.text}, where an earlier task is still using the volume",
                 names=(),
             )
-        yield part, stay
+        yield part, affinity
 
 
 def _intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity | None) -> VolumeAffinity | None:

@@ -170,7 +170,7 @@ def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view:
         return ""
     if not failing:
         return ""
-    return "the node no longer meets " + ", ".join(constraint.text for constraint in failing)
+    return "the node no longer meets these constraints: " + ", ".join(constraint.text for constraint in failing)
 
 
 class _RemainingResources:

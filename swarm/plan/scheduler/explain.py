@@ -267,7 +267,9 @@ def _suggest_volume_remedy(affinity: VolumeAffinity | None, host: str) -> str:
         return "wait for the volumes to become available"
     if affinity.nodes:
         return f"run `swarm volume move {affinity.names[0]} {host}`"
-    return " and ".join(f"run `swarm volume update {name} --home {host}` if it has the data" for name in affinity.names)
+    return " and ".join(
+        f"run `swarm volume update {name} --home {host}` if that node has the data" for name in affinity.names
+    )
 
 
 def _suggest_network_remedy(need: NodeRequirements, node: Node, host: str) -> tuple[str, int]:

@@ -368,10 +368,10 @@ def _describe_network_failure(requirements: NodeRequirements, node: Node) -> str
     if NETWORK_PLUGIN not in node.description.plugins:
         return _append_plugin_reason("cannot join overlay networks", node, NETWORK_PLUGIN)
     if requirements.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
-        why = get_missing_plugin_reason(node.description, TUNNEL_PLUGIN) or "WireGuard is not available"
-        return f"cannot encrypt traffic, which one of the service's networks requires: {why}"
-    reached = pluralize(requirements.number_max or 0, "node")
-    return f"has no addresses on the service's networks, whose subnets are only large enough for {reached}"
+        reason = get_missing_plugin_reason(node.description, TUNNEL_PLUGIN) or "WireGuard is not available"
+        return f"cannot encrypt traffic, which one of the service's networks requires: {reason}"
+    node_limit = pluralize(requirements.number_max or 0, "node")
+    return f"has no addresses on the service's networks, whose subnets are only large enough for {node_limit}"
 
 
 def _append_plugin_reason(text: str, node: Node, plugin: tuple[str, str]) -> str:

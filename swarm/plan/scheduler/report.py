@@ -47,11 +47,11 @@ class PlacementReasons:
 
     def _format_placement_reason(self, key: tuple[int, int, PreferencePath]) -> str:
         replicas, active, path = key
-        which = f"best of {self._candidates} suitable nodes" if self._candidates > 1 else "the only suitable node"
-        text = f"{which} ({format_count(replicas, 'task')} of this service, {active or 'none'} in total)"
+        ranking = f"best of {self._candidates} suitable nodes" if self._candidates > 1 else "the only suitable node"
+        text = f"{ranking} ({format_count(replicas, 'task')} of this service, {active or 'none'} in total)"
         if path:
             branch = ", ".join(f"{p}={v or 'none'}" for p, v in zip(self._preferences, path, strict=True))
-            text += f"; its branch ({branch}) had the fewest tasks"
+            text += f"; its spread group ({branch}) had the fewest tasks"
         return text
 
 

@@ -48,16 +48,20 @@ def compute_sidecar_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> 
         return None
     service = view.get_service_by_name(name)
     if service is None:
-        return VolumeAffinity(frozenset(), f"there is no service {name}, whose network it shares", WRONG_NODE_MESSAGE)
+        return VolumeAffinity(
+            frozenset(), f"there is no service {name}, whose network this task shares", WRONG_NODE_MESSAGE
+        )
     label = f"{name}.{slot}"
     tasks = view.slots_of_service(service.id).get(slot, ())
     placed = [task for task in tasks if task.is_live and task.node_id and task.is_on_node]
     if not placed:
         return VolumeAffinity(
-            frozenset(), f"waiting for {label}, whose network it shares, to be assigned to a node", WRONG_NODE_MESSAGE
+            frozenset(),
+            f"waiting for {label}, whose network this task shares, to be assigned to a node",
+            WRONG_NODE_MESSAGE,
         )
     newest = max(placed, key=lambda task: (task.created_at, task.id))
-    text = f"{label}, whose network it shares, is on {format_node_name(view, newest.node_id)}"
+    text = f"{label}, whose network this task shares, is on {format_node_name(view, newest.node_id)}"
     return VolumeAffinity(frozenset({newest.node_id}), text, WRONG_NODE_MESSAGE)
 
 
@@ -77,11 +81,11 @@ def compute_network_owner_affinity(view: StoreView, spec: ServiceSpec, slot: Slo
             continue  # only an earlier revision was a sidecar of this service
         for name in sorted(expand_volume_names(service.spec, service.id, slot)):
             volume = view.volumes.get_by_name(name)
-            here = frozenset() if volume is None else _predict_primary_nodes(view, volume)
-            if both := nodes & here if nodes else here:
+            primary_nodes = frozenset() if volume is None else _predict_primary_nodes(view, volume)
+            if both := nodes & primary_nodes if nodes else primary_nodes:
                 nodes = both
                 texts.append(
-                    f"volume {name} of {service.spec.name}, which shares its network, is on {_format_node_names(view, here)}"
+                    f"volume {name} of sidecar {service.spec.name} is on {_format_node_names(view, primary_nodes)}"
                 )
     return VolumeAffinity(nodes, "; ".join(texts), "does not have a sidecar's volume") if nodes else None
 

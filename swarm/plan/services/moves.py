@@ -42,12 +42,12 @@ def replace_moving_tasks(
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     final = find_abandoned_task(ctx, slot, repair.given_up)
     for task in reversed(moving_tasks):
-        code, where = _get_move_reason(ctx, task)
+        code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
         if any(one.status.state is TaskState.RUNNING for one in successors) or (
             successors and task.status.state < TaskState.RUNNING
         ):
-            repair.stop(task, code, f"{where}; {shorten_id(successors[-1].id)} is active in the same slot")
+            repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
         elif successors or has_replacement:
             # A replacement exists but is not running yet. The old task keeps running, unless the drain is forced and
             # the replacement cannot be scheduled.
@@ -55,23 +55,23 @@ def replace_moving_tasks(
             if next_one is not None and next_one.status.state < TaskState.ASSIGNED and next_one.status.error:
                 error = f"{shorten_id(next_one.id)} cannot be placed: {next_one.status.error}"
                 if ctx.is_force_drained(task.node_id):
-                    repair.stop(task, code, f"{where}; {error}")
+                    repair.stop(task, code, f"{cause}; {error}")
                 else:
-                    repair.mark_waiting(task, f"{where}; keeps running: {error}")
+                    repair.mark_waiting(task, f"{cause}; keeps running: {error}")
         elif is_move_forbidden(ctx, task) and not is_marked_for_rebalance(task):
             handle_unmovable_task(ctx, task, "replaced", repair)
         elif (is_alone := ctx.spec_of(task).at_most_one or ctx.spec.at_most_one) and _must_wait_for_volume_move(
             ctx, task
         ):
-            repair.mark_waiting(task, f"{where}; the task keeps running until its data has been moved")
+            repair.mark_waiting(task, f"{cause}; the task keeps running until its data has been moved")
         elif final is None or final is task:
             move_task(ctx, slot, task, repair, stop_immediately=is_alone or task.status.state < TaskState.RUNNING)
             has_replacement = True
         elif final.status.state is TaskState.COMPLETE:
-            repair.stop(task, code, f"{where}; {shorten_id(final.id)} completed instead")
+            repair.stop(task, code, f"{cause}; {shorten_id(final.id)} completed instead")
         else:
             how = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
-            repair.mark_waiting(task, f"{where}; not moved again: {how}")
+            repair.mark_waiting(task, f"{cause}; not moved again: {how}")
 
 
 def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, stop_immediately: bool) -> None:
@@ -115,8 +115,8 @@ def handle_unmovable_task(ctx: ServiceContext, task: Task, action: str, repair: 
     On a drained node the task is stopped. On a lost node it is kept, because it may return with the node. `action` is
     the verb phrase that follows "not" in the reason text, such as "replaced".
     """
-    code, where = _get_move_reason(ctx, task)
-    text = f"{where}; not {action}: its restart condition is none"
+    code, cause = _get_move_reason(ctx, task)
+    text = f"{cause}; not {action}: its restart condition is none"
     if code is ReasonCode.NODE_DRAINED:
         repair.stop(task, ReasonCode.NOT_RESTARTED, text)
     else:

@@ -135,19 +135,19 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     """Replace a terminated task if its restart policy allows, otherwise give up on its slot. Return True if it is replaced."""
     policy = ctx.spec_of(task).task.restart
     lost = task.status.state in NODE_LOSS_STATES
-    verdict = RestartDecision(True)  # a task lost with its node uses no attempt, so only the condition none applies
+    decision = RestartDecision(True)  # a task lost with its node uses no attempt, so only the condition none applies
     if not lost or policy.condition is RestartCondition.NONE:
-        verdict = evaluate_restart(task, policy, slot.tasks, ctx.service.revision, is_job_task=ctx.is_job)
-    how = describe_termination(task)
-    if not verdict.restart:
-        repair.stop(task, ReasonCode.NOT_RESTARTED, f"{how} and is not restarted: {verdict.text}")
+        decision = evaluate_restart(task, policy, slot.tasks, ctx.service.revision, is_job_task=ctx.is_job)
+    termination = describe_termination(task)
+    if not decision.restart:
+        repair.stop(task, ReasonCode.NOT_RESTARTED, f"{termination} and is not restarted: {decision.text}")
         repair.given_up = repair.given_up or task
         return False
     at_once = lost or ctx.get_task_node_condition(task) is NodeCondition.DRAINED
     delay_s = 0.0 if at_once else compute_restart_delay_s(task, policy)
-    text = f"replaces {shorten_id(task.id)}, which {how}"
+    text = f"replaces {shorten_id(task.id)}, which {termination}"
     text += f"; starts after {delay_s:g} s" if delay_s else ""
-    text += f"; {verdict.text}" if verdict.text else ""
+    text += f"; {decision.text}" if decision.text else ""
     new = make_task_creation_change(
         ctx,
         slot,
@@ -158,7 +158,7 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         else compute_restart_count(task, ctx.service.revision, policy),
         start_after=Instant(ctx.now + delay_s) if delay_s else NEVER,
     )
-    repair.stop(task, ReasonCode.RESTARTED, f"{how}; {shorten_id(new.object.id)} replaces it")
+    repair.stop(task, ReasonCode.RESTARTED, f"{termination}; {shorten_id(new.object.id)} replaces it")
     repair.changes.append(new)
     return True
 

@@ -110,7 +110,10 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
     if not is_owned or not may_add_primary(view, volume):
         return f"volume {volume.name} is on {format_list([home.hostname for home in usable])}"
     if volume.move is not None:  # a move has one source, and replaces what its target has
-        return f"volume {volume.name} is moving; another service replica can create its data only after the move"
+        return (
+            f"volume {volume.name} is moving; a new service replica cannot create its own instance "
+            "of the volume until the move has finished"
+        )
     if any(one.node_id == node.id and not one.is_set_aside for one in volume.copies.lost):
         return f"volume {volume.name} has older data on this node, which is being set aside"
     return ""

@@ -84,12 +84,12 @@ def _find_primary_event(
     earlier = [one.generation for one in old_volume.homes if one.generation is not None]
     if not old_volume.homes or generation in earlier:
         return None
-    former = ", ".join(one.hostname or "an unknown node" for one in old_volume.homes)
+    former_primary = ", ".join(one.hostname or "an unknown node" for one in old_volume.homes)
     token, is_new_node = "" if generation is None else generation.token, primary.node_id not in old_volume.nodes
 
     # Moves and failovers name their generation in advance, unless a node of an earlier release takes part.
     if move is not None and is_new_node and primary.node_id == move.target and token in ("", move.successor):
-        return VolumeEvent(VolumeAction.MOVE, primary.node_id, f"moved from {former} to {primary.hostname}")
+        return VolumeEvent(VolumeAction.MOVE, primary.node_id, f"moved from {former_primary} to {primary.hostname}")
     if (
         recovery is not None
         and is_new_node
@@ -99,7 +99,9 @@ def _find_primary_event(
         taken_at = next((copy.at for copy in old_volume.copies.kept if copy.moment == recovery.moment), None)
         age = "" if taken_at is None else f", {format_span(now - taken_at)} old"
         return VolumeEvent(
-            VolumeAction.FAILOVER, primary.node_id, f"{former} is lost; using the copy on {primary.hostname}{age}"
+            VolumeAction.FAILOVER,
+            primary.node_id,
+            f"{former_primary} is lost; using the copy on {primary.hostname}{age}",
         )
     if generation is None:
         return None
@@ -108,8 +110,8 @@ def _find_primary_event(
     if any(token in (one.token, one.marker.successor) for one in new_volume.directories):
         if not any(generation.descends_from(one) for one in earlier):
             return None
-        where = primary.hostname or "a node that has not reported yet"
-        text = f"the newest data is generation {generation.number} on {where}, not the data on {former}"
+        node_name = primary.hostname or "a node that has not reported yet"
+        text = f"the newest data is generation {generation.number} on {node_name}, not the data on {former_primary}"
         return VolumeEvent(VolumeAction.FOLLOW, primary.node_id, text)
 
     promotion = primary.promotion
@@ -119,7 +121,7 @@ def _find_primary_event(
     is_same_data = not is_new_node and promotion.source is PromotionSource.DIRECTORY and not promotion.location
     if is_same_data and (move is not None or old_volume.verification is not None):
         return None
-    origin = f"; it was on {former}" if is_new_node else ""
+    origin = f"; it was on {former_primary}" if is_new_node else ""
     if promotion.source is PromotionSource.EMPTY:
         return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, f"starts empty on {primary.hostname}{origin}")
     directory = ":".join(filter(None, (primary.hostname, promotion.location)))

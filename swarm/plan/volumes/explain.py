@@ -54,32 +54,37 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
     homes = find_usable_primaries(view, volume)
     if not homes or volume.copies.recovery is not None or any(find_data_node(view, home) is not None for home in homes):
         return None
-    where = format_list([home.hostname or home.node_id for home in homes])
-    text, group = f"volume {volume.name} is on {where}, which left the cluster", find_volume_group(view, volume)
+    node_names = format_list([home.hostname or home.node_id for home in homes])
+    text, group = f"volume {volume.name} is on {node_names}, which left the cluster", find_volume_group(view, volume)
     given_up = [home for one in group if (home := find_lost_primary(view, one)) is not None and home.is_given_up]
     if len(given_up) == len(group) and find_failover_replica(view, group) is not None:
         return VolumeProblem(text)  # it fails over as soon as a task needs it
-    empty = f"`swarm volume promote {volume.name} NODE --empty` starts without data"
-    return VolumeProblem(text, f"rejoin that host with its disk; or {format_promotion_advice(volume.name)}; {empty}")
+    empty_start_hint = f"to start with an empty volume, run `swarm volume promote {volume.name} NODE --empty`"
+    return VolumeProblem(
+        text,
+        f"rejoin that host to the cluster with its original disk; or {format_promotion_advice(volume.name)}; {empty_start_hint}",
+    )
 
 
 def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     home, group = volume.homes[0], find_volume_group(view, volume)
     node, kept = find_data_node(view, home), find_common_replicas(group)
-    where = home.hostname or home.node_id
-    since = f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
-    text = f"volume {volume.name} is on {where}, which {since}"
+    node_name = home.hostname or home.node_id
+    node_status = (
+        f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
+    )
+    text = f"volume {volume.name} is on {node_name}, which {node_status}"
     if not kept:
-        back = f"bring node {where} back" if node is not None else "restore the data on a node"
+        recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
         return VolumeLoss(
             f"{text}; there is no copy",
-            f"{back}, or run `swarm volume update {volume.name} --home NODE` with the node that has the data",
+            f"{recovery_hint}, or run `swarm volume update {volume.name} --home NODE` with the node that has the data",
         )
     copy = max(kept, key=lambda copy: copy.at)
     text += f"; newest copy: {copy.hostname}, {format_span(now - copy.at)} old"
     usable = find_failover_replica(view, group)
     if usable is None:
-        return VolumeLoss(text, f"bring node {where} or {copy.hostname} back")
+        return VolumeLoss(text, f"bring node {node_name} or {copy.hostname} back")
     if node is None and not home.is_given_up:
         return VolumeLoss(
             text,
@@ -90,13 +95,14 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     if merge_replication_rules(group).on_loss is FailoverPolicy.COPY and is_replica_too_old(view, group, usable):
         text += f", which is more than --copy-max-age allows ({format_span(merge_replication_rules(group).effective_max_age_s)})"
     elif merge_replication_rules(group).on_loss is FailoverPolicy.COPY:
-        text += f", which will be used once {where} is known to have stopped its tasks"
+        text += f", which will be used once {node_name} is known to have stopped its tasks"
         specs = [view.spec_of(task) for one in group for task in find_unfinished_consumers(view, one.name)]
         if all(spec is not None and spec.at_most_one for spec in specs):
             return VolumeLoss(text, "")  # their leases expire without an operator
     return VolumeLoss(
         text,
-        f"bring node {where} back; or, if the node is powered off, run `swarm node fence {where}` to fail over to the copy",
+        f"bring node {node_name} back; or, if the node is powered off, run `swarm node fence {node_name}` "
+        "to fail over to the copy",
     )
 
 

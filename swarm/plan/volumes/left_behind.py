@@ -51,7 +51,7 @@ def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
                 f"this node has the newest data of volume {volume.name}; {format_list(replicas)} has an older copy"
             )
         else:
-            found.append(f"this node is the only one with the data of volume {volume.name}")
+            found.append(f"only this node has the data of volume {volume.name}")
     for task, state in _find_untracked_state_on_node(view, node_id):
         fate = "is deleted with its container" if state.is_anonymous else "exists only on this node"
         found.append(f"{state} of {format_task_name(view, task)} {fate}")

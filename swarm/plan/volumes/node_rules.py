@@ -93,12 +93,19 @@ def check_start_without_leader(directories: Iterable[VolumeDirectory]) -> str:
 
     The node uses this local check when the leader's version is too old to perform volume admission.
     """
-    for one in directories:
+    for directory in directories:
         # The leftovers of an earlier release are SUPERSEDED too, but only a leader of that release knows whether to use
         # them.
-        is_marked = one.marker != VolumeMarker(DirectoryRole.SUPERSEDED)
-        if one.is_mounted_path and is_marked and one.marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING):
-            return f"volume {one.volume} is {one.marker.role.value} on this node, not the primary directory; upgrade the managers"
+        is_marked = directory.marker != VolumeMarker(DirectoryRole.SUPERSEDED)
+        if (
+            directory.is_mounted_path
+            and is_marked
+            and directory.marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING)
+        ):
+            return (
+                f"volume {directory.volume} is {directory.marker.role.value} on this node, "
+                "not the primary directory; upgrade the managers"
+            )
     return ""
 
 

@@ -47,7 +47,7 @@ class VolumeAffinity:
     nodes: frozenset[NodeId]
     text: str
     """A description of where the volumes are, such as `volume pgdata is on w1`."""
-    elsewhere: str = "would start with an empty one"
+    elsewhere: str = "would start the task with an empty volume"
     """The reason why the task cannot run on other nodes. By default, it is that the task would start there with an
     empty volume.
     """

@@ -111,10 +111,10 @@ def _describe_conflict_side(node: str, directory: VolumeDirectory | None) -> str
 
 
 def _check_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumeProblem | None:
-    name, promote = volume.name, format_promotion_advice(volume.name)
+    name, promotion_hint = volume.name, format_promotion_advice(volume.name)
     if not primary.node_id:
         text = f"no node has reported having the newest data of volume {name}"
-        return VolumeProblem(text, f"start or rejoin the node that has it; or {promote}")
+        return VolumeProblem(text, f"start or rejoin the node that has the data; or {promotion_hint}")
     node = view.node(primary.node_id)
     if node is None or not has_reported_directories(node):
         return None
@@ -122,14 +122,14 @@ def _check_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> V
         if not primary.promotion.error:
             return None
         return VolumeProblem(
-            f"node {primary.hostname} cannot prepare volume {name}: {primary.promotion.error}", promote
+            f"node {primary.hostname} cannot prepare volume {name}: {primary.promotion.error}", promotion_hint
         )
     directory = find_directory(volume, primary.node_id)
     if directory is not None and directory.marker.role is DirectoryRole.UNREADABLE:
         if node.status.state is NodeState.DOWN:
             return None  # a failing disk often takes its node down, and that must not prevent the failover
         return VolumeProblem(
-            f"node {primary.hostname} cannot read volume {name}", f"repair the node's disk; or {promote}"
+            f"node {primary.hostname} cannot read volume {name}", f"repair the node's disk; or {promotion_hint}"
         )
     if _holds_current_data(view, volume, primary, directory):
         return None
@@ -140,8 +140,8 @@ def _check_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> V
             f"volume {name} on {primary.hostname} does not have the newest data: the directory is "
             f"{_describe_marker(directory)}"
         )
-    empty = f"`swarm volume promote {name} {primary.hostname} --empty` starts without data"
-    return VolumeProblem(text, f"{promote}; {empty}")
+    empty = f"to start with an empty volume, run `swarm volume promote {name} {primary.hostname} --empty`"
+    return VolumeProblem(text, f"{promotion_hint}; {empty}")
 
 
 def _holds_current_data(

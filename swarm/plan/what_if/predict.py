@@ -278,7 +278,9 @@ def _collect_task_outcomes(
 def _build_task_outcome(store: Store, task: Task, start_time: Instant, origin: str = "") -> PredictedTask:
     now = store.task(task.id) or task
     if not now.node_id:
-        return PredictedTask(format_task_name(store, now), origin, "", text=now.status.error or "no node was found yet")
+        return PredictedTask(
+            format_task_name(store, now), origin, "", text=now.status.error or "no suitable node has been found yet"
+        )
     after_s = max(0.0, _get_start_time(now) - start_time)
     return PredictedTask(
         format_task_name(store, now),

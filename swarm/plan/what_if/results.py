@@ -91,9 +91,9 @@ class WhatIfResult:
     def describe_data_loss(self) -> list[str]:
         """Return a sentence for each service or volume that would continue on older or empty data."""
         failovers = [
-            f"volume {each.volume} is restored from its copy on {each.to}, which is {each.age_s:.0f} s old: "
-            f"later writes on {each.origin} are lost"
-            for each in self.failovers
+            f"volume {failover.volume} is restored from its copy on {failover.to}, which is {failover.age_s:.0f} s old: "
+            f"later writes on {failover.origin} are lost"
+            for failover in self.failovers
         ]
         tasks = [
             f"{task.name} starts on {task.to} without its data on {task.origin}: {', '.join(task.left_behind)}"

@@ -164,7 +164,7 @@ def _group_by_slot(tasks: Sequence[Task]) -> dict[tuple[int, NodeId], list[Task]
 
 def _diff_slot(store: Store, old_tasks: list[Task], new_tasks: list[Task]) -> list[PlannedStep]:
     kept = {task.id for task in old_tasks} & {task.id for task in new_tasks}
-    steps = [_make_planned_step(store, KEEP_VERB, task, "stays as it is") for task in new_tasks if task.id in kept]
+    steps = [_make_planned_step(store, KEEP_VERB, task, "unchanged") for task in new_tasks if task.id in kept]
     gone = [task for task in old_tasks if task.id not in kept]
     come = [task for task in new_tasks if task.id not in kept]
     if len(gone) == len(come) == 1 and come[0].node_id and gone[0].node_id not in ("", come[0].node_id):
@@ -192,5 +192,5 @@ def _get_node_name(store: Store, node_id: NodeId) -> str:
 def _describe_task_reason(store: Store, task: Task) -> str:
     now = store.task(task.id) or task
     if now.status.state < TaskState.ASSIGNED and now.is_live:
-        return f"would wait: {now.status.error or 'no node was found yet'}"
+        return f"would wait: {now.status.error or 'no suitable node has been found yet'}"
     return now.reason.text if now.reason is not None else ""

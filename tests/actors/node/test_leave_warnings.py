@@ -21,7 +21,7 @@ from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.node import CheckLeave, LeaveProgress
 from tests.sim.scenario_helpers import change_node
 
-WARNING = "this node is the only one with the data of volume data"
+WARNING = "only this node has the data of volume data"
 
 
 def test_worker_is_warned_about_data_that_only_it_has() -> None:

@@ -347,12 +347,14 @@ def test_stalled_service_is_rechecked_after_the_others_converge(
 def test_service_that_exits_while_waiting_for_others_fails_the_wait(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    given_up = evolve(make_pending_progress(running=0), failed=True, text="1 of 2 tasks ended and are not restarted")
+    given_up = evolve(
+        make_pending_progress(running=0), failed=True, text="1 of 2 tasks ended and will not be restarted"
+    )
     daemon = Daemon([DONE], [make_pending_progress(), DONE], [given_up], [given_up])
     with pytest.raises(SystemExit) as end:
         wait_for_services(cast("Context", daemon), [SERVICE, evolve(SERVICE, id=ServiceId("db"))], WaitOptions())
     assert end.value.code == ExitCode.FAILED
-    assert "error: web failed: 1 of 2 tasks ended and are not restarted" in capsys.readouterr().err
+    assert "error: web failed: 1 of 2 tasks ended and will not be restarted" in capsys.readouterr().err
 
 
 def test_services_that_converge_at_the_deadline_succeed(monkeypatch: pytest.MonkeyPatch) -> None:

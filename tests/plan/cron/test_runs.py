@@ -398,7 +398,7 @@ def test_run_continues_while_its_task_runs_on_a_paused_node() -> None:
     assert states(world) == [RUNNING, SKIPPED]
 
 
-@pytest.mark.parametrize(("is_paused", "text"), [(False, "runs on its schedule"), (True, "its schedule is paused")])
+@pytest.mark.parametrize(("is_paused", "text"), [(False, "runs on its schedule"), (True, "the schedule is paused")])
 def test_progress_says_whether_the_schedule_is_paused(is_paused: bool, text: str) -> None:
     world = world_with_job(evolve(HOURLY, is_paused=is_paused))
     assert service_progress(world.store, world.service().id, world.now).text == text

@@ -69,7 +69,7 @@ def test_measurement_duration_is_not_counted_as_clock_skew() -> None:
 def test_clock_skew_is_reported_with_its_margin_of_error() -> None:
     (finding,) = diagnose_node(node_with_clock_skew(90.0))
     assert (finding.check, finding.on) == (Check.CLOCK, "w1")
-    assert "90.0 s ahead of the other nodes (within 0.1 s)" in finding.text
+    assert "90.0 s ahead of the other nodes (margin of error: 0.1 s)" in finding.text
     assert "90.0 s behind" in diagnose_node(node_with_clock_skew(-90.0))[0].text
     assert diagnose_node(node_with_clock_skew(0.5)) == []
 

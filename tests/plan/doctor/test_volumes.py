@@ -146,7 +146,7 @@ def test_failed_failover_and_failed_quarantine_are_reported() -> None:
     recovery = world.volume().copies.recovery
     assert recovery is not None and findings(world) == []
     world.commit_all(apply_failover_report(world.store, recovery.moment, NodeId(other), world.now, "read-only"))
-    assert problems(world) == [f"volume data is lost, and its copy on {other} cannot replace it: read-only"]
+    assert problems(world) == [f"volume data is lost, and failover to its copy on {other} failed: read-only"]
     world.go_on()
     world.commit_all(apply_quarantine_report(world.store, "data", NodeId(home), "", "in use"))
     assert f"volume data has older data on {home} that could not be set aside: in use" in problems(world)

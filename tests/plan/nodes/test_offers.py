@@ -23,7 +23,7 @@ def test_node_advertises_either_the_plugin_or_the_reason_it_is_missing() -> None
     assert [get_missing_plugin_reason(each, MESH_PLUGIN) for each in (able, unable, BARE)] == ["", "no nft", ""]
     assert [*iter_missing_features(unable)] == [("ports that are published on every node", "no nft")]
     ((what, why),) = iter_missing_features(add_plugin_status(unable, NETWORK_PLUGIN, "no nft"))
-    assert what == "ports that are published on every node or networks of the cluster" and why == "no nft"
+    assert what == "ports that are published on every node or cluster networks" and why == "no nft"
 
 
 def test_only_an_unresponsive_runtimes_own_plugins_are_carried_over() -> None:

@@ -102,7 +102,7 @@ def test_an_update_converges_when_it_is_completed() -> None:
     world.declare(spec(version="2"))
     world.run()
     found = get_progress(world)
-    assert not found.converged and "1 of 1 updated" in found.text and "watching" in found.text
+    assert not found.converged and "1 of 1 updated" in found.text and "monitoring" in found.text
     world.pass_time(5)
     assert get_progress(world).converged
 
@@ -169,7 +169,7 @@ def test_service_whose_tasks_are_not_restarted_has_failed() -> None:
     world.report("t1", TaskState.FAILED, error="exit code 3")
     world.run()
     found = get_progress(world)
-    assert found.failed and "not restarted" in found.text and "exit code 3" in found.last_error
+    assert found.failed and "not be restarted" in found.text and "exit code 3" in found.last_error
 
 
 def test_job_has_not_failed_while_completions_remain_to_be_started() -> None:
@@ -370,8 +370,8 @@ def test_slow_starting_container_reports_what_it_waits_for() -> None:
     world.rehearsal.now = Instant(world.now + 3)
     assert get_progress(world).blocked == (), "that it was assigned says nothing"
     for state, words in (
-        (TaskState.PREPARING, "preparing on a: pulling its image"),
-        (TaskState.STARTING, "starting on a: waiting for its health check"),
+        (TaskState.PREPARING, "preparing on a: pulling the image"),
+        (TaskState.STARTING, "starting on a: waiting for the health check"),
     ):
         world.report(task.id, state)
         assert get_progress(world).blocked == ()
@@ -388,7 +388,7 @@ def test_process_that_is_not_yet_healthy_is_reported() -> None:
     (task,) = world.tasks()
     world.report(task.id, TaskState.STARTING)
     world.rehearsal.now = Instant(world.now + 3)
-    assert get_progress(world).blocked == ("starting on a: its health check has not succeeded yet",)
+    assert get_progress(world).blocked == ("starting on a: the health check has not succeeded yet",)
 
 
 def test_error_is_reported_while_the_node_retries() -> None:

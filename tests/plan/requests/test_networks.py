@@ -282,7 +282,7 @@ def test_too_small_or_docker_overlapping_subnet_is_accepted_with_a_warning(world
         world.node(name)
     _, warnings = world.create("small", "10.8.0.0/22")
     assert warnings == (
-        "subnet 10.8.0.0/22 has addresses for 3 nodes, and the cluster has 4; only 3 can run tasks on it",
+        "subnet 10.8.0.0/22 has addresses for 3 nodes, but the cluster has 4; only 3 can run tasks on this network",
     )
     _, warnings = world.create("docker", "172.16.0.0/12")
     assert len(warnings) == 1 and "172.17.0.0/16, which Docker Engines use" in warnings[0]
@@ -454,5 +454,5 @@ def test_pool_subnet_too_small_for_all_nodes_is_accepted_with_a_warning(world: N
         world.node(f"w{number}")
     _, warnings = world.create("a")
     assert warnings == (
-        "subnet 10.20.0.0/24 has addresses for 15 nodes, and the cluster has 16; only 15 can run tasks on it",
+        "subnet 10.20.0.0/24 has addresses for 15 nodes, but the cluster has 16; only 15 can run tasks on this network",
     )

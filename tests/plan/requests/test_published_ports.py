@@ -97,7 +97,7 @@ def test_conflicting_port_is_rejected_and_its_owner_is_named() -> None:
     listening = web(name="api", ports=(Port(8080, 90, mode=PublishMode.INGRESS),))
     assert expect_port_conflict(world, listening) == taken, "a process listens at its node's own port"
     assert expect_port_conflict(world, container("other", evolve(EVERYWHERE, published=81))) == (
-        "port 81/tcp is in use on the nodes of service old"
+        "port 81/tcp is in use on the nodes that run service old"
     )
     assert expect_port_conflict(world, container("other", evolve(EVERYWHERE, published=4242))) == (
         "port 4242/tcp is reserved: the managers listen on it"

@@ -44,7 +44,7 @@ def cluster_with_quota(text):
 @pytest.mark.parametrize(
     ("quota", "spec", "text"),
     [
-        ("tasks=5", spec_with_limits(replicas=4), "6 tasks, and the quota is 5"),
+        ("tasks=5", spec_with_limits(replicas=4), "6 tasks, but the quota is 5"),
         (
             "tasks=5",
             spec_with_limits(autoscale=Autoscale(1, 4, (ScaleMetric(MetricKind.MEMORY, 50),)), memory=1),
@@ -57,9 +57,13 @@ def cluster_with_quota(text):
             spec_with_limits(mode=ReplicatedJob(), schedule=CronSchedule("@daily", overlap=OverlapPolicy.ALLOW)),
             "102 tasks",
         ),
-        ("cpu=4", spec_with_limits(cpu=3), "5 CPU, and the quota is 4"),
-        ("memory=4G", spec_with_limits(mode=Global(), reserved=1), "6 GiB of memory, and the quota is 4 GiB"),
-        ("cpu=4,memory=4G", spec_with_limits(cpu=1), "has a quota for memory, so service shop_web needs a limit"),
+        ("cpu=4", spec_with_limits(cpu=3), "5 CPU, but the quota is 4"),
+        ("memory=4G", spec_with_limits(mode=Global(), reserved=1), "6 GiB of memory, but the quota is 4 GiB"),
+        (
+            "cpu=4,memory=4G",
+            spec_with_limits(cpu=1),
+            "has a quota for memory, so service shop_web must set a resource limit",
+        ),
     ],
 )
 def test_service_beyond_the_quota_is_refused(quota, spec, text):

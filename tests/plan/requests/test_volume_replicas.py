@@ -59,8 +59,8 @@ def test_replication_can_be_configured_before_the_volume_exists() -> None:
         ({"count": -1}, "0 to 3 copies"),
         ({"count": 1, "every_s": 1.0}, "too often"),
         ({"count": 1, "every_s": float("nan")}, "too often"),
-        ({"every_s": 60.0}, "has no copies for this setting"),
-        ({"count": 0, "on_loss": FailoverPolicy.COPY}, "has no copies for this setting"),
+        ({"every_s": 60.0}, "has no copies, and this setting"),
+        ({"count": 0, "on_loss": FailoverPolicy.COPY}, "has no copies, and this setting"),
         ({"name": "a/b", "count": 1, "may_create": True}, "a/b"),
     ],
 )

@@ -46,7 +46,7 @@ def test_only_the_task_with_an_unmet_role_constraint_is_rejected_at_startup() ->
     task = world.get(bound)
     assert task.status.state is TaskState.REJECTED
     assert task.status.message == "rejected by the constraint enforcer"
-    assert task.status.error == "the node no longer meets node.role == manager"
+    assert task.status.error == "the node no longer meets these constraints: node.role == manager"
     assert task.status.at == task.status.applied_at == START
     assert task.desired is TaskState.RUNNING, "the orchestrator replaces it"
     assert task.reason is not None and task.reason.code is ReasonCode.CONSTRAINT

@@ -389,7 +389,7 @@ def test_missing_device_suggests_connecting_it() -> None:
         (VolumeAffinity(frozenset({NodeId("n2")}), "", names=("data",)), "run `swarm volume move data n1`"),
         (
             VolumeAffinity(frozenset(), "", names=("data",)),
-            "run `swarm volume update data --home n1` if it has the data",
+            "run `swarm volume update data --home n1` if that node has the data",
         ),
     ],
 )

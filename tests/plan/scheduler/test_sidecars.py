@@ -43,14 +43,16 @@ def test_pending_sidecar_reports_what_it_waits_for() -> None:
     world = World("w1 w2")
     world.create(service("web", "service:vpn"))
     world.run()
-    assert {task.status.error for task in world.live("web")} == {"there is no service vpn, whose network it shares"}
+    assert {task.status.error for task in world.live("web")} == {
+        "there is no service vpn, whose network this task shares"
+    }
     found = explain_pending_task(world.store, world.live("web")[0])
     assert found is not None and "there is no service vpn" in found.change, "no node would take it now"
     world.create(service("vpn", replicas=1))
     world.pass_time(5)
     assert get_nodes_by_slot(world, "web") == get_nodes_by_slot(world, "vpn")
     (waiting,) = [task for task in world.live("web") if task.slot == 2]
-    assert waiting.status.error == "waiting for vpn.2, whose network it shares, to be assigned to a node"
+    assert waiting.status.error == "waiting for vpn.2, whose network this task shares, to be assigned to a node"
 
 
 def sidecar_with_volume(name: str, source: str, of: str = "service:vpn") -> ServiceSpec:

@@ -46,7 +46,7 @@ def test_tasks_are_spread_over_zones_before_nodes() -> None:
     world.run()
     assert world.spread("web") == {"a1": 4, "b0": 1, "b1": 1, "b2": 1, "b3": 1}
     reason = world.get(TaskId("web/1/0")).reason
-    assert reason is not None and "its branch (node.labels.zone=a) had the fewest" in reason.text
+    assert reason is not None and "its spread group (node.labels.zone=a) had the fewest" in reason.text
 
 
 def test_missing_label_is_its_own_branch_and_unknown_descriptors_are_ignored() -> None:

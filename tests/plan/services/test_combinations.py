@@ -63,7 +63,7 @@ def test_progress_reports_failure_when_a_slot_can_never_be_updated() -> None:
     world.pass_time(60)
     assert world.programs() == ["1", "1"]
     facts = service_progress(world.store, world.service().id, world.now)
-    assert (facts.failed, facts.text) == (True, "2 of 2 tasks ended and are not restarted")
+    assert (facts.failed, facts.text) == (True, "2 of 2 tasks ended and will not be restarted")
     assert facts.last_error == "failed (exit code 1)"
 
 

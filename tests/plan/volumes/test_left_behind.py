@@ -97,7 +97,7 @@ def test_leave_warns_of_idle_volumes_and_untracked_state() -> None:
     world.scale(0, "db")
     world.run()
     assert list_leave_warnings(world.store, W1) == (
-        "this node is the only one with the data of volume data",
+        "only this node has the data of volume data",
         "anonymous volume at /a of app.1 is deleted with its container",
         "bind mount /srv of app.1 exists only on this node",
     )

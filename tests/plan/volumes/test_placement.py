@@ -80,7 +80,7 @@ def test_database_of_a_departed_node_reports_it_and_starts_nowhere_else() -> Non
     other = "w2" if home == "w1" else "w1"
     assert (
         explained is not None
-        and f"run `swarm volume update data --home {other}` if it has the data" in explained.change
+        and f"run `swarm volume update data --home {other}` if that node has the data" in explained.change
     )
     world.commit(
         Create(Node(NodeId("new"), description=make_node_description(home), status=NodeStatus(NodeState.READY)))

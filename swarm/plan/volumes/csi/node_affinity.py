@@ -17,7 +17,7 @@ from swarm.plan.formatting import format_list
 from swarm.plan.volumes.csi.steps import find_csi_consumers, find_plugin_description
 from swarm.plan.volumes.placement import VolumeAffinity
 
-VOLUME_UNAVAILABLE_REASON = "cannot have its volume"
+VOLUME_UNAVAILABLE_REASON = "cannot access the task's volume"
 LISTED_NODES_MAX = 3
 """The maximum number of nodes that one message lists by name."""
 
@@ -63,10 +63,10 @@ def _exclude_all_nodes(text: str, remedy: str = "") -> VolumeAffinity:
 
 def _build_missing_volume_affinity(view: StoreView, source: str) -> VolumeAffinity:
     group = parse_volume_group(source)
-    words = f"NAME --driver DRIVER --group {group}" if group else f"{source} --driver DRIVER"
+    arguments = f"NAME --driver DRIVER --group {group}" if group else f"{source} --driver DRIVER"
     is_one_free = bool(group) and any(not volume.owners for volume in view.volumes.of_drivers.list_group(group))
     return _exclude_all_nodes(
-        explain_missing_volume(view, source), "" if is_one_free else f"run `swarm volume create {words}`"
+        explain_missing_volume(view, source), "" if is_one_free else f"run `swarm volume create {arguments}`"
     )
 
 
@@ -79,11 +79,11 @@ def explain_missing_volume(view: StoreView, source: str) -> str:
     free = [volume.id for volume in volumes if not volume.owners]
     if free:
         return (
-            f"no node can use volume {free[0]} of group {group}: its driver is not responding there, or the volume "
+            f"no node can use volume {free[0]} of group {group}: the volume's driver is not responding, or the volume "
             "is paused"
         )
-    number = "the only one belongs" if len(volumes) == 1 else f"all {len(volumes)} belong"
-    return f"no volume of group {group} is free: {number} to other tasks"
+    subject_and_verb = "the group's only volume belongs" if len(volumes) == 1 else f"all {len(volumes)} belong"
+    return f"no volume of group {group} is free: {subject_and_verb} to other tasks"
 
 
 def _compute_affinity(
@@ -121,17 +121,20 @@ def _compute_affinity(
         return _exclude_all_nodes(
             f"no node has the driver {driver}: {_explain_missing_plugin(view, driver)}", "start that driver"
         )
-    reached = [node for node in with_driver if is_accessible_from(volume, node)]
-    if not reached:
-        places = " or ".join(map(str, volume.topologies or volume.spec.required))
-        text = f"volume {name} is accessible only from {places}, which has no nodes"
-        return _exclude_all_nodes(text, f"add a node there, with the driver {driver}")
-    free = _filter_by_volume_limit(view, volume, reached, claimed_nodes)
-    if not free:
-        text = f"volume {name}: the volume limit of {driver} has been reached on {_format_nodes(view, reached)}"
+    accessible_nodes = [node for node in with_driver if is_accessible_from(volume, node)]
+    if not accessible_nodes:
+        topologies = " or ".join(map(str, volume.topologies or volume.spec.required))
+        text = f"volume {name} is accessible only from {topologies}, which has no nodes"
+        return _exclude_all_nodes(text, f"add a node with the driver {driver} in that topology")
+    available_nodes = _filter_by_volume_limit(view, volume, accessible_nodes, claimed_nodes)
+    if not available_nodes:
+        text = (
+            f"volume {name}: the volume limit of {driver} has been reached on {_format_nodes(view, accessible_nodes)}"
+        )
         return _exclude_all_nodes(text, f"add a node with the driver {driver}")
     return VolumeAffinity(
-        frozenset([node.id for node in free]), f"volume {name} is available on {_format_nodes(view, free)}"
+        frozenset([node.id for node in available_nodes]),
+        f"volume {name} is available on {_format_nodes(view, available_nodes)}",
     )
 
 

@@ -288,7 +288,7 @@ def test_task_error_says_that_no_node_has_the_csi_plugin(node: dict[str, str], t
         ({"driver": "other"}, "data", "start that driver"),
         ({"availability": PAUSE}, "data", "run `swarm volume update data --availability active`"),
         ({"availability": DRAIN}, "data", "run `swarm volume update data --availability active`"),
-        ({"required": (Topology({"zone": "b"}),)}, "data", "add a node there, with the driver disk"),
+        ({"required": (Topology({"zone": "b"}),)}, "data", "add a node with the driver disk in that topology"),
         ({"sharing": VolumeSharing.READONLY}, "data", "change the service's mount"),
         ({}, "missing", "run `swarm volume create missing --driver DRIVER`"),
         ({}, "group:pg", "run `swarm volume create NAME --driver DRIVER --group pg`"),
