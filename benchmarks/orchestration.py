@@ -62,9 +62,9 @@ class TimedPlanner:
         self.name, self.slice_keys = planner.name, planner.slice_keys
         self._planner, self._turns = planner, turns
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Any, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[Any, Iterable[str]]:
         """Delegate to the planner."""
-        return self._planner.start(view, aside)
+        return self._planner.start(view, quarantined_ids)
 
     def dirty(self, event: Event, memory: Any) -> Iterable[str]:
         """Delegate to the planner."""

@@ -48,10 +48,10 @@ class Planner(Protocol[M]):
     slice_keys: int
     """The maximum number of keys per call to `plan`, chosen to keep a turn under 10 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[M, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[M, Iterable[str]]:
         """Return the planner's initial memory on a new leader, and the keys to plan first (usually all of them).
 
-        `aside` holds the IDs of quarantined objects, which the planner must skip (see `plan/quarantine.py`).
+        `quarantined_ids` holds the IDs of quarantined objects, which the planner must skip (see `plan/quarantine.py`).
         """
         ...
 

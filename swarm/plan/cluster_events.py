@@ -177,7 +177,7 @@ def _make_event(
     name: str,
     now: Instant,
     *,
-    by: str = "",
+    author: str = "",
     text: str = "",
     attributes: dict[str, str] | None = None,
     born_at: Instant = NEVER,
@@ -186,7 +186,7 @@ def _make_event(
     if change.before is None or change.after is None:
         action = EventAction.REMOVE if change.after is None else EventAction.CREATE
     index = Version(0) if change.after is None else change.after.version
-    return ClusterEvent(subject, action, id, name, now, by, text, attributes or {}, born_at, index)
+    return ClusterEvent(subject, action, id, name, now, author, text, attributes or {}, born_at, index)
 
 
 # --- services and tasks --------------------------------------------------------------------------------------------
@@ -211,7 +211,7 @@ def _build_service_events(view: StoreView, service: Service, change: Event, now:
         service.id,
         name,
         now,
-        by=by,
+        author=by,
         text=text,
         attributes=found,
         born_at=service.created_at,
@@ -312,7 +312,7 @@ def _build_node_events(view: StoreView, node: Node, change: Event, now: Instant)
         by = node.changed_by if node.changed_at != change.before.changed_at else MANAGERS_AUTHOR
     name = format_node_name(view, node.id) if change.after is not None else node.description.hostname or node.id
     yield _make_event(
-        EventSubject.NODE, change, node.id, name, now, by=by, text=text, attributes=found, born_at=node.created_at
+        EventSubject.NODE, change, node.id, name, now, author=by, text=text, attributes=found, born_at=node.created_at
     )
 
 
@@ -375,7 +375,7 @@ def _build_cluster_events(cluster: Cluster, change: Event, now: Instant) -> Iter
         if not texts:
             return
     yield _make_event(
-        EventSubject.CLUSTER, change, cluster.id, "", now, by=by, text=", ".join(texts), born_at=cluster.created_at
+        EventSubject.CLUSTER, change, cluster.id, "", now, author=by, text=", ".join(texts), born_at=cluster.created_at
     )
 
 

@@ -122,13 +122,13 @@ class Journal:
         return sorted([*tasks, *others], key=lambda event: (event.at, get_event_position(event)))
 
     def _add_reconstructed_events(
-        self, view: StoreView, since: Instant, recorded: list[ClusterEvent]
+        self, view: StoreView, since: Instant, recorded_events: list[ClusterEvent]
     ) -> list[ClusterEvent]:
         if self.has_all_after(START_POSITION):
-            return recorded
-        known = {_make_dedup_key(event) for event in recorded}
+            return recorded_events
+        known = {_make_dedup_key(event) for event in recorded_events}
         traces = [event for event in reconstruct_events(view, since) if _make_dedup_key(event) not in known]
-        return sorted([*traces, *recorded], key=lambda event: event.at)
+        return sorted([*traces, *recorded_events], key=lambda event: event.at)
 
 
 def set_volume_timestamps(transactions: tuple[Transaction, ...], now: Instant) -> tuple[Transaction, ...]:

@@ -2,7 +2,7 @@
 
 A planner wraps its work on an object in `with working_on(id):`. A bug that the object's data triggers is then raised as
 `PlanningError`, which carries the ID. `actors/manager/planner_loop.py` runs the planner. It restarts the planner from
-the store, because the planner's memory may be partly updated, and passes the ID to `Planner.start` in `aside`. The
+the store, because the planner's memory may be partly updated, and passes the ID to `Planner.start` in `quarantined_ids`. The
 planner retries the object once it has changed, or under a new leader, and therefore also after a daemon upgrade.
 """
 
@@ -45,12 +45,12 @@ class working_on:  # lower case, like other context managers
             raise PlanningError(self._ids) from error
 
 
-def get_quarantine_id(object: StoreObject) -> str:
+def get_quarantine_id(store_object: StoreObject) -> str:
     """Return the ID under which an object is quarantined.
 
     Tasks and revisions use the ID of their service. All versions of a secret or config use the same ID, which is the
     store key of the name.
     """
-    if isinstance(object, ClusterFile):
-        return make_name_key(object.kind, object.name)
-    return object.service_id if isinstance(object, Task | Revision) else object.id
+    if isinstance(store_object, ClusterFile):
+        return make_name_key(store_object.kind, store_object.name)
+    return store_object.service_id if isinstance(store_object, Task | Revision) else store_object.id

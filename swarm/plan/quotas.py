@@ -76,9 +76,9 @@ def _compute_spec_usage(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage
     return QuotaUsage(*(count * amount for amount in astuple(_compute_task_usage(spec))))
 
 
-def _combine_usages(function: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
+def _combine_usages(aggregate: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
     """Combine several usages by applying `sum` or `max` to each resource."""
-    return QuotaUsage(*map(function, zip(*map(astuple, usages), strict=True)))
+    return QuotaUsage(*map(aggregate, zip(*map(astuple, usages), strict=True)))
 
 
 def _compute_task_usage(spec: ServiceSpec) -> QuotaUsage:

@@ -92,7 +92,7 @@ class Reaper:
     name = "reap"
     slice_keys = 512
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[ReaperMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[ReaperMemory, Iterable[str]]:
         """Return the initial memory and the keys to plan.
 
         The keys cover every service, secret and config. Removed services are included if they still have tasks.
@@ -100,7 +100,7 @@ class Reaper:
         keys: dict[str, None] = {service.id: None for service in view.services()}
         keys.update((service_id, None) for service_id in view.list_services_with_tasks())
         keys.update((_make_file_key(file.kind, file.name), None) for file in view.files.all())
-        return ReaperMemory(frozenset(aside)), list(keys)
+        return ReaperMemory(frozenset(quarantined_ids)), list(keys)
 
     def dirty(self, event: Event, memory: ReaperMemory) -> Iterable[str]:
         before, after = event.before, event.after
@@ -158,10 +158,10 @@ class Reaper:
         return Plan(memory, tuple(groups), again=tuple(draft.again))
 
 
-def _reap_key(draft: _ReapDraft, text: str, key: PlanKey) -> bool:
+def _reap_key(draft: _ReapDraft, key_text: str, key: PlanKey) -> bool:
     """Delete the unneeded records that one key covers. Return True if the service's revisions must be checked as well."""
-    if text.startswith(_FILE_KEY_PREFIX):
-        _reap_file_versions(draft, text)
+    if key_text.startswith(_FILE_KEY_PREFIX):
+        _reap_file_versions(draft, key_text)
     elif key.node is not None:
         _reap_node(draft, key.node)
     elif key.service is not None and key.slot.startswith(_SLOTS_ABOVE_PREFIX):

@@ -46,8 +46,8 @@ class AuthorRecordingPlanner:
         self.name = planner.name
         self.slice_keys = planner.slice_keys
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Any, Iterable[str]]:
-        return self._planner.start(view, aside)
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[Any, Iterable[str]]:
+        return self._planner.start(view, quarantined_ids)
 
     def dirty(self, event: Event, memory: Any) -> Iterable[str]:
         return self._planner.dirty(event, memory)

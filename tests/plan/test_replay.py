@@ -95,7 +95,7 @@ class IdleScheduler:
 
     name, slice_keys = "scheduler", 1
 
-    def start(self, view: Any, aside: Any = ()) -> tuple[None, tuple[str, ...]]:
+    def start(self, view: Any, quarantined_ids: Any = ()) -> tuple[None, tuple[str, ...]]:
         return None, ()
 
     def dirty(self, event: Any, memory: None) -> tuple[str, ...]:

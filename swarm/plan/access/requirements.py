@@ -52,12 +52,12 @@ def _find_cluster_ports(view: StoreView) -> set[int]:
     return found
 
 
-def _is_pool_subnet(view: StoreView, text: str) -> bool:
+def _is_pool_subnet(view: StoreView, subnet_text: str) -> bool:
     """Return True if the cluster could have allocated this subnet itself. The subnet must lie within the address pools,
     be no larger than an automatically allocated subnet, and not overlap the nodes' own networks.
     """
     try:
-        subnet = IPv4Network(text)
+        subnet = IPv4Network(subnet_text)
     except ValueError:
         return False
     chosen = () if view.cluster is None else view.cluster.settings.address_pools

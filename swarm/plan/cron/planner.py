@@ -54,9 +54,11 @@ class RunsPlanner:
     slice_keys = 50
     """The maximum number of jobs per call, which takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RunsMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[RunsMemory, Iterable[str]]:
         """Return the initial memory and the IDs of all jobs."""
-        return RunsMemory(aside=frozenset(aside)), [service.id for service in view.services() if is_job(service.spec)]
+        return RunsMemory(aside=frozenset(quarantined_ids)), [
+            service.id for service in view.services() if is_job(service.spec)
+        ]
 
     def dirty(self, event: Event, memory: RunsMemory) -> Iterable[str]:
         """Return the IDs of the jobs that the event affects. A job is affected if it was created or changed, if a

@@ -203,9 +203,11 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
         yield examined_node.make_finding(Check.PROGRAM, text, remedy, is_suggestion=True)
 
 
-def _check_reported_state(examined_node: ExaminedNode, answer: TimedNodeFacts, release: str) -> Iterator[Finding]:
+def _check_reported_state(
+    examined_node: ExaminedNode, timed_facts: TimedNodeFacts, leader_release: str
+) -> Iterator[Finding]:
     """Yield findings for the state, notes and version that the node reports."""
-    facts = answer.facts
+    facts = timed_facts.facts
     if facts.state != READY_STATE:
         yield examined_node.make_finding(Check.STATE, facts.state, "swarm status")
     # Unresponsive executors are already reported by `_check_stored_state`.
@@ -213,22 +215,22 @@ def _check_reported_state(examined_node: ExaminedNode, answer: TimedNodeFacts, r
     for note in facts.notes:
         if not note.startswith(known):
             yield examined_node.make_finding(Check.NOTE, note, "swarm status")
-    if facts.release != release:
+    if facts.release != leader_release:
         text = (
-            f"this node runs swarm {facts.release}, but the leader runs {release}: install the newer version, "
+            f"this node runs swarm {facts.release}, but the leader runs {leader_release}: install the newer version, "
             "then restart the daemon"
         )
         yield examined_node.make_finding(Check.VERSION, text, f"swarm --version; {RESTART_COMMAND}")
 
 
 def _check_clock_and_certificate(
-    examined_node: ExaminedNode, answer: TimedNodeFacts, baseline: NodeBaseline
+    examined_node: ExaminedNode, timed_facts: TimedNodeFacts, baseline: NodeBaseline
 ) -> Iterator[Finding]:
     """Yield findings for clock skew and for a certificate that was not renewed. Expiry is evaluated by the cluster's
     median clock.
     """
-    ahead_s, error_s = answer.ahead_s - baseline.clock_s, answer.error_s
-    validity = Validity(answer.facts.certificate_from, answer.facts.certificate_until)
+    ahead_s, error_s = timed_facts.ahead_s - baseline.clock_s, timed_facts.error_s
+    validity = Validity(timed_facts.facts.certificate_from, timed_facts.facts.certificate_until)
     at = baseline.now + baseline.clock_s
     if abs(ahead_s) > CLOCK_SKEW_MAX_S + error_s:
         direction = "ahead of" if ahead_s > 0 else "behind"

@@ -197,17 +197,17 @@ class NetworkDirectory:
             for task in view.tasks_of_node(node.id):
                 self.update_task(view, task.id)
 
-    def update_network(self, view: StoreView, key: str) -> None:
+    def update_network(self, view: StoreView, network_key: str) -> None:
         """Handle the creation or removal of a network by resending the full state, including each node's address
         allocation.
         """
-        self._update_attached_nodes(view, key)
+        self._update_attached_nodes(view, network_key)
         self._reload_standalone_containers(view)
-        roll = self._tables.get(key)
+        roll = self._tables.get(network_key)
         if roll is not None:
             self._version += 1
             roll.force_full_resync(self._version)
-            self._touched[key] = None
+            self._touched[network_key] = None
 
     def _reload_standalone_containers(self, view: StoreView) -> None:
         """Rebuild the entries for the standalone containers of all nodes."""
@@ -215,46 +215,48 @@ class NetworkDirectory:
             if node.description.guests:
                 self._set_entries((node.id, STANDALONE_CONTAINERS), _build_standalone_entries(view, node))
 
-    def _update_attached_nodes(self, view: StoreView, key: str) -> None:
+    def _update_attached_nodes(self, view: StoreView, network_key: str) -> None:
         """Add all nodes to a new network if it is attachable, or remove them from a deleted one."""
-        network = view.networks.find(key)
+        network = view.networks.find(network_key)
         if network is None or network.is_attachable:
             for node in view.nodes():
-                self._set_entries((node.id, key), () if network is None else _build_node_entries(network, node))
+                self._set_entries((node.id, network_key), () if network is None else _build_node_entries(network, node))
 
-    def _add_entry(self, key: str, value: NetworkEndpoint | NetworkPeer) -> tuple[str, NetworkEndpoint | NetworkPeer]:
+    def _add_entry(
+        self, network_key: str, value: NetworkEndpoint | NetworkPeer
+    ) -> tuple[str, NetworkEndpoint | NetworkPeer]:
         """Add an entry to a network's table. Return the interned key and value, so that all tasks can share the same
         objects.
         """
         self._version += 1
-        roll = self._tables.get(key)
+        roll = self._tables.get(network_key)
         if roll is None:
-            roll = self._tables[key] = _NetworkRecords(self._version, self._version, key=key)
+            roll = self._tables[network_key] = _NetworkRecords(self._version, self._version, key=network_key)
         value = roll.add(value.id, value, self._version)
         # The table's version advances only if the entry is new or has changed.
         if roll.version == self._version:
-            self._touched[key] = None
+            self._touched[network_key] = None
         if isinstance(value, NetworkPeer) and value.id not in roll.nodes:
             roll.nodes[value.id] = None
-            self._networks_of.setdefault(value.id, {})[key] = None
+            self._networks_of.setdefault(value.id, {})[network_key] = None
         return roll.key, value
 
-    def _drop_entry(self, key: str, id: str) -> None:
-        roll = self._tables[key]
+    def _drop_entry(self, network_key: str, id: str) -> None:
+        roll = self._tables[network_key]
         self._version += 1
         value = roll.drop(id, self._version)
         if value is None:
             return
         if isinstance(value, NetworkPeer):
-            self._remove_node(roll, key, value.id)
-        self._touched[key] = None
+            self._remove_node(roll, network_key, value.id)
+        self._touched[network_key] = None
         if roll.is_empty:
-            del self._tables[key]
+            del self._tables[network_key]
 
-    def _remove_node(self, table: _NetworkRecords, key: str, node_id: NodeId) -> None:
+    def _remove_node(self, table: _NetworkRecords, network_key: str, node_id: NodeId) -> None:
         del table.nodes[node_id]
         networks = self._networks_of[node_id]
-        del networks[key]
+        del networks[network_key]
         if not networks:
             del self._networks_of[node_id]
         self._pending_nodes[node_id] = None
@@ -279,41 +281,43 @@ class NetworkDirectory:
         """Return the current versions of these networks. A version changes with every update and is unique across networks."""
         return tuple([self._tables[key].version for key in networks if key in self._tables])
 
-    def is_up_to_date(self, node_id: NodeId, sent: SentVersions) -> bool:
+    def is_up_to_date(self, node_id: NodeId, sent_versions: SentVersions) -> bool:
         """Return True if the node has received the current state of all its networks."""
-        return all(sent.get(key) == self._tables[key].version for key in self._networks_of.get(node_id, ()))
+        return all(sent_versions.get(key) == self._tables[key].version for key in self._networks_of.get(node_id, ()))
 
     def build_deltas(
-        self, view: StoreView, node_id: NodeId, sent: SentVersions
+        self, view: StoreView, node_id: NodeId, sent_versions: SentVersions
     ) -> tuple[tuple[NetworkChange, ...], tuple[str, ...]]:
         """Return the network updates to send to a node, and the networks that the node has left.
 
-        `sent` holds the table versions last sent on the node's session, and is updated in place.
+        `sent_versions` holds the table versions last sent on the node's session, and is updated in place.
         """
         networks = self._networks_of.get(node_id)
-        if not networks and not sent:
+        if not networks and not sent_versions:
             return (), ()
-        changes = [self._build_delta(view, node_id, key, sent) for key in networks or ()]
-        left = tuple([key for key in sent if networks is None or key not in networks])
+        changes = [self._build_delta(view, node_id, key, sent_versions) for key in networks or ()]
+        left = tuple([key for key in sent_versions if networks is None or key not in networks])
         for key in left:
-            del sent[key]
+            del sent_versions[key]
         return tuple([change for change in changes if change is not None]), left
 
-    def _build_delta(self, view: StoreView, node_id: NodeId, key: str, sent: SentVersions) -> NetworkChange | None:
-        roll, known = self._tables[key], sent.get(key)
+    def _build_delta(
+        self, view: StoreView, node_id: NodeId, network_key: str, sent_versions: SentVersions
+    ) -> NetworkChange | None:
+        roll, known = self._tables[network_key], sent_versions.get(network_key)
         if known == roll.version:
             return None
-        network, node = view.networks.get_by_name(key), view.node(node_id)
+        network, node = view.networks.get_by_name(network_key), view.node(node_id)
         if network is None or node is None:
             return None
         if known is not None and known >= roll.complete_since:
-            sent[key] = roll.version
+            sent_versions[network_key] = roll.version
             return roll.build_delta(known, partial(_build_network_change, network.name))
         # The node is new to the network or too far behind for a delta: send the full state.
         place = compute_node_network(network, node.number)
         if place is None:
             return None  # the node will get its number soon
-        sent[key] = roll.version
+        sent_versions[network_key] = roll.version
         return evolve(roll.build_delta(None, partial(_build_network_change, network.name)), place=place)
 
 

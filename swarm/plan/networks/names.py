@@ -218,11 +218,11 @@ class NetworkState:
                 own = {addresses[family] for addresses in tasks if family < len(addresses)}
                 self._tasks[virtual] = tuple(sorted(own))
 
-    def _compute_virtual_ips(self, number: int) -> tuple[str, ...]:
+    def _compute_virtual_ips(self, vip_number: int) -> tuple[str, ...]:
         """Return the virtual IPs of the service with this number."""
         place = self.place
-        ipv6 = (networks_ipv6.get_virtual_address(place.subnet_ipv6, number),) if place.subnet_ipv6 else ()
-        return (get_virtual_address(place.subnet, number), *ipv6)
+        ipv6 = (networks_ipv6.get_virtual_address(place.subnet_ipv6, vip_number),) if place.subnet_ipv6 else ()
+        return (get_virtual_address(place.subnet, vip_number), *ipv6)
 
     def _remove_entry(self, id: str) -> str:
         """Remove an entry and return the case-folded name of its service, or "" if there is no such entry."""

@@ -113,14 +113,14 @@ class VersionedTable(Generic[L, M]):
         self.version = self.complete_since = version
         self._made.clear()
 
-    def build_delta(self, sent: int | None, make: Callable[[list[L], tuple[str, ...]], M]) -> M:
-        """Return a message with the changes since version `sent`, or with all entries if `sent` is None.
+    def build_delta(self, sent_version: int | None, make_message: Callable[[list[L], tuple[str, ...]], M]) -> M:
+        """Return a message with the changes since version `sent_version`, or with all entries if `sent_version` is None.
 
-        Unless the message is cached, `make` builds it from the changed values and the IDs of removed entries.
+        Unless the message is cached, `make_message` builds it from the changed values and the IDs of removed entries.
         """
-        found = self._made.get(sent)
+        found = self._made.get(sent_version)
         if found is None:
-            found = self._made[sent] = make(*self._collect_changes(sent))
+            found = self._made[sent_version] = make_message(*self._collect_changes(sent_version))
         return found
 
     def _collect_changes(self, sent_version: int | None) -> tuple[list[L], tuple[str, ...]]:

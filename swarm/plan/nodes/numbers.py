@@ -25,8 +25,8 @@ from swarm.plan.quarantine import working_on
 class NodeNumberAllocator:
     """An allocator of node numbers. It tracks the numbers in use, including assignments that are not committed yet."""
 
-    def __init__(self, nodes: Iterable[Node], aside: Collection[str] = ()) -> None:
-        self.aside = frozenset(aside)
+    def __init__(self, nodes: Iterable[Node], quarantined_ids: Collection[str] = ()) -> None:
+        self.aside = frozenset(quarantined_ids)
         """The IDs of the nodes that are quarantined because they caused the planner to crash."""
         self._given = {node.id: node.number for node in nodes if node.number}
         taken = set(self._given.values())
@@ -61,9 +61,11 @@ class NodeNumbersPlanner:
     slice_keys = 500
     """The maximum number of nodes processed per `plan` call. Processing this many takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[NodeNumberAllocator, Iterable[str]]:
+    def start(
+        self, view: StoreView, quarantined_ids: Collection[str] = ()
+    ) -> tuple[NodeNumberAllocator, Iterable[str]]:
         """Return the initial allocator and the IDs of all nodes that have no number."""
-        return NodeNumberAllocator(view.nodes(), aside), [node.id for node in view.nodes() if not node.number]
+        return NodeNumberAllocator(view.nodes(), quarantined_ids), [node.id for node in view.nodes() if not node.number]
 
     def dirty(self, event: Event, memory: NodeNumberAllocator) -> Iterable[str]:
         """Return the IDs of the nodes to plan after this event: a newly created node, or all unnumbered nodes once the

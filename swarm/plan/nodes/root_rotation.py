@@ -50,7 +50,7 @@ class RootRotationPlanner:
     name = "root"
     slice_keys = 1
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RootRotationMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[RootRotationMemory, Iterable[str]]:
         """Return an empty memory and the planner's only key, so that all nodes are examined if a rotation is in progress."""
         return RootRotationMemory(), (ROTATION_PLAN_KEY,)
 

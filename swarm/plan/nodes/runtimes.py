@@ -55,11 +55,13 @@ class RuntimesPlanner:
     slice_keys = 50
     """The maximum number of nodes processed per `plan` call. With 100 tasks per node, this takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RuntimesPlannerMemory, Iterable[str]]:
+    def start(
+        self, view: StoreView, quarantined_ids: Collection[str] = ()
+    ) -> tuple[RuntimesPlannerMemory, Iterable[str]]:
         """Return the initial memory and the IDs of all nodes that have an unresponsive runtime. Their grace periods
         start now.
         """
-        return RuntimesPlannerMemory(aside=frozenset(aside)), [
+        return RuntimesPlannerMemory(aside=frozenset(quarantined_ids)), [
             node.id for node in view.nodes() if node.description.silent
         ]
 

@@ -166,16 +166,16 @@ class MeshDirectory:
         self._sent = self._table.version
         return is_due
 
-    def build_delta(self, sent: int | None) -> tuple[MeshChange | None, int]:
-        """Return the message for a node that has received version `sent`, and the node's version after that message.
+    def build_delta(self, sent_version: int | None) -> tuple[MeshChange | None, int]:
+        """Return the message for a node that has received version `sent_version`, and the node's version after that message.
 
-        `sent` is None if the node has received nothing yet. The message is None if the node is up to date.
+        `sent_version` is None if the node has received nothing yet. The message is None if the node is up to date.
         """
         roll = self._table
-        if sent == roll.version:
+        if sent_version == roll.version:
             return None, roll.version
         # A node that is too far behind for a delta gets the full state.
-        known = sent if sent is not None and sent >= roll.complete_since else None
+        known = sent_version if sent_version is not None and sent_version >= roll.complete_since else None
         return roll.build_delta(
             known, lambda lines, gone: _build_mesh_change(lines, gone, self._port, is_full=known is None)
         ), roll.version

@@ -129,24 +129,24 @@ class _FilterChains:
         else:
             yield from self._find_catch_all_denies(name)
 
-    def _find_catch_all_denies(self, name: str) -> Iterator[tuple[str, int]]:
+    def _find_catch_all_denies(self, chain_name: str) -> Iterator[tuple[str, int]]:
         weight = 0
-        for rule in self.rules[name]:
+        for rule in self.rules[chain_name]:
             if rule.is_catch_all:
                 # Follow a jump only if no conditional rule shares its target: an ACCEPT there would also let in the
                 # clients that the conditional rule singles out.
                 if rule.target in self.rules and rule.target not in self._conditional_targets:
                     yield from self._find_catch_all_denies(rule.target)
                 elif self._denies_unconditionally(rule):
-                    yield name, weight
+                    yield chain_name, weight
                     return
                 if rule.is_left or rule.target not in _NON_TERMINATING_TARGETS | self.rules.keys():
                     return
-            elif rule.target == "RETURN" and self._policies[name] == _NO_POLICY:
+            elif rule.target == "RETURN" and self._policies[chain_name] == _NO_POLICY:
                 return  # the remaining rules apply only to packets that did not return
             weight += self.can_deny(rule)
-        if self._policies[name] in _DENY_TARGETS:
-            yield name, weight
+        if self._policies[chain_name] in _DENY_TARGETS:
+            yield chain_name, weight
 
     def _denies_unconditionally(self, rule: _IptablesRule) -> bool:
         """Return True if the rule's target denies every packet without inspecting it."""

@@ -165,14 +165,14 @@ def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
     return [small] if is_small else [(LARGE_SUBNET_PREFIX_LENGTH, 0), small]
 
 
-def _validate_chosen_subnet(view: StoreView, text: str, problem: str | None) -> str:
+def _validate_chosen_subnet(view: StoreView, subnet_text: str, validation_error: str | None) -> str:
     """Return the operator's subnet in canonical form.
 
-    Raises INVALID if `problem` is set, or if the subnet overlaps another network or contains a node's address.
+    Raises INVALID if `validation_error` is set, or if the subnet overlaps another network or contains a node's address.
     """
-    if problem:
-        raise _make_subnet_error(problem)
-    subnet = ip_network(text)
+    if validation_error:
+        raise _make_subnet_error(validation_error)
+    subnet = ip_network(subnet_text)
     for network in view.networks.all():
         for other in filter(None, (network.subnet, network.subnet_ipv6)):
             if subnets_overlap(str(subnet), other):

@@ -253,13 +253,18 @@ def update_service(
 
 
 def rollback_service(
-    view: StoreView, who: str, target_revision: RevisionNumber | None, author: NodeId, now: Instant, message: str = ""
+    view: StoreView,
+    name_or_id: str,
+    target_revision: RevisionNumber | None,
+    author: NodeId,
+    now: Instant,
+    message: str = "",
 ) -> tuple[ServiceId, Transaction]:
     """Return the service's ID and the transaction that rolls it back to its previous revision, or to `target_revision`.
 
     A job has no rolling update to undo. Rolling back a job starts a new run, as any other change to the job does.
     """
-    service = find_service(view, who)
+    service = find_service(view, name_or_id)
     number = service.previous if target_revision is None else target_revision
     if number is None:
         name = service.spec.name
@@ -284,10 +289,10 @@ def rollback_service(
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="manually requested rollback")
     note = format_revision_note(f"rolled back to revision {number}", message)
     spec = build_rollback_spec(view, service, revision) if target_revision is None else revision.spec
-    who = f"revision {number} of service {service.spec.name}"
+    name_or_id = f"revision {number} of service {service.spec.name}"
     # The old spec is checked again: its secrets, networks or ports may have been removed or taken since.
     spec = assign_published_ports(
-        view, resolve_network_names(view, pin_file_versions(view, spec, who), who), service.id
+        view, resolve_network_names(view, pin_file_versions(view, spec, name_or_id), name_or_id), service.id
     )
     check_dependency_cycle(view, spec)
     check_automatic_failover(view, service.id, spec)

@@ -214,7 +214,7 @@ def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Ins
 
 
 def _build_declared_primary(
-    view: StoreView, volume: Volume, node: Node, replaced: Sequence[VolumePrimary], ids: IdGenerator
+    view: StoreView, volume: Volume, node: Node, replaced_primaries: Sequence[VolumePrimary], ids: IdGenerator
 ) -> VolumePrimary:
     current = next((home for home in volume.homes if home.node_id == node.id), None)
     if current is not None and find_volume_problem(view, volume, only_on=current) is None:
@@ -229,11 +229,11 @@ def _build_declared_primary(
         return home
     if mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE:
         return home
-    replaced = [*replaced, *filter(None, [current])]
+    replaced_primaries = [*replaced_primaries, *filter(None, [current])]
     if mounted is None or mounted.marker.role is not DirectoryRole.PRIMARY:
-        generation = derive_promoted_generation(volume, replaced, None, "", ids.new())
+        generation = derive_promoted_generation(volume, replaced_primaries, None, "", ids.new())
         return evolve(home, generation=generation, promotion=VolumePromotion(PromotionSource.NEW))
-    generation = derive_promoted_generation(volume, replaced, mounted, "", ids.new())
+    generation = derive_promoted_generation(volume, replaced_primaries, mounted, "", ids.new())
     return evolve(
         home, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=mounted.token)
     )

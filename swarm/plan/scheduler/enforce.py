@@ -65,9 +65,9 @@ class ConstraintEnforcer:
     slice_keys = 50
     """The maximum number of nodes processed per `plan` call. With 100 tasks per node, this takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[EnforcerMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[EnforcerMemory, Iterable[str]]:
         """Return the initial memory and keys, so that every node is checked."""
-        return EnforcerMemory(aside=frozenset(aside)), [node.id for node in view.nodes()]
+        return EnforcerMemory(aside=frozenset(quarantined_ids)), [node.id for node in view.nodes()]
 
     def dirty(self, event: Event, memory: EnforcerMemory) -> Iterable[str]:
         """Return the IDs of the nodes to recheck after this event.

@@ -272,12 +272,12 @@ def _suggest_volume_remedy(affinity: VolumeAffinity | None, host: str) -> str:
     )
 
 
-def _suggest_network_remedy(need: NodeRequirements, node: Node, host: str) -> tuple[str, int]:
+def _suggest_network_remedy(requirements: NodeRequirements, node: Node, host: str) -> tuple[str, int]:
     if get_missing_plugin_reason(node.description, NETWORK_PLUGIN):
         return f"fix the reported problem on node {host}", 9
     if NETWORK_PLUGIN not in node.description.plugins:
         return f"run the swarm daemon on node {host} as root on Linux, on the same host as Docker Engine", 10
-    if need.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
+    if requirements.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
         return f"install wireguard-tools and nftables on node {host}, as root, and restart the node's daemon", 8
     return "create a larger network with `swarm network create --subnet SUBNET NAME`, and attach the service to it", 6
 

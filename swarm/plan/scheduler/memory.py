@@ -104,12 +104,12 @@ class PendingGroup:
 class SchedulerMemory:
     """The state that the scheduler keeps between plans: nodes, pending task groups, node pools and recent failures."""
 
-    def __init__(self, aside: frozenset[str] = frozenset()) -> None:
-        self.aside = aside
+    def __init__(self, quarantined_ids: frozenset[str] = frozenset()) -> None:
+        self.aside = quarantined_ids
         """The quarantined services and nodes. The scheduler ignores these services' tasks and places nothing on these
         nodes.
         """
-        self.fleet = NodeSet(aside)
+        self.fleet = NodeSet(quarantined_ids)
         self.to_load: list[Task] = []
         """The pending tasks that a new leader has not loaded yet, oldest last."""
         self.failures = RecentFailures()

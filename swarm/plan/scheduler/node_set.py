@@ -36,8 +36,8 @@ _get_id = attrgetter("id")
 class NodeSet:
     """The scheduler's nodes, a log of their changes, and indexes for finding the few nodes that a pinned service can use."""
 
-    def __init__(self, aside: frozenset[str] = frozenset()) -> None:
-        self._aside = aside
+    def __init__(self, quarantined_ids: frozenset[str] = frozenset()) -> None:
+        self._aside = quarantined_ids
         """The quarantined nodes, which are treated as removed."""
         self.rooms: list[NodeCapacity | None] = []
         """Each node's free capacity, by node index. None for a removed node."""

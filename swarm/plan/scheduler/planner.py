@@ -42,9 +42,9 @@ class Scheduler:
     name = "scheduler"
     slice_keys = PLACEMENTS_PER_PLAN_MAX
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[SchedulerMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[SchedulerMemory, Iterable[str]]:
         """Return an empty memory and the key that plans every pending task."""
-        memory = SchedulerMemory(frozenset(aside))
+        memory = SchedulerMemory(frozenset(quarantined_ids))
         memory.start(view)
         return memory, (CONTINUE_PLANNING_KEY,)
 

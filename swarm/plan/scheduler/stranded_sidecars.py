@@ -58,9 +58,9 @@ class StrandedSidecarPlanner:
     name = "parted"
     slice_keys = 20
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[SidecarIndex, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[SidecarIndex, Iterable[str]]:
         """Index all services, and start by planning every sidecar service."""
-        memory = SidecarIndex(frozenset(aside))
+        memory = SidecarIndex(frozenset(quarantined_ids))
         for service in view.services():
             memory.add_service(service)
         return memory, [id for ids in memory.followers.values() for id in ids]

@@ -116,7 +116,7 @@ class Orchestrator(ABC):
         return task.is_live
 
     # --- the Planner interface ---------------------------------------------------------------------------------------
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[OrchestratorMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[OrchestratorMemory, Iterable[str]]:
         """Return the initial memory and the keys of all services that this planner handles, including removed services
         that still have tasks.
         """
@@ -125,7 +125,7 @@ class Orchestrator(ABC):
             if view.service(id) is None and any(map(self.owns_task, view.tasks_of_service(id))):
                 keys[id] = None
         unwell = frozenset(node.id for node in view.nodes() if is_node_unavailable(node))
-        return OrchestratorMemory(unwell=unwell, aside=frozenset(aside)), list(keys)
+        return OrchestratorMemory(unwell=unwell, aside=frozenset(quarantined_ids)), list(keys)
 
     def dirty(self, event: Event, memory: OrchestratorMemory) -> Iterable[str]:
         match event.object:

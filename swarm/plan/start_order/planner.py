@@ -85,7 +85,7 @@ class StartOrderPlanner:
         """
         self._is_new_leader = is_new_leader
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[StartOrderMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[StartOrderMemory, Iterable[str]]:
         """Return the initial memory and the IDs of all services that have dependencies.
 
         A dummy key is added so that `plan` runs and records when leadership began.
@@ -95,7 +95,7 @@ class StartOrderPlanner:
             # A waiting task keeps the dependencies of its own revision, which the service may have dropped since.
             return bool(service.spec.after) or any(one.spec.after for one in view.revisions_of(service.id))
 
-        return StartOrderMemory(aside=frozenset(aside)), [
+        return StartOrderMemory(aside=frozenset(quarantined_ids)), [
             STARTUP_KEY,
             *(one.id for one in view.services() if may_wait(one)),
         ]

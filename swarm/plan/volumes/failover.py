@@ -242,7 +242,7 @@ def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instan
     return _start_failover(view, group, copy, now, ids)
 
 
-def is_lost_data_on(view: StoreView, lost: LostVolumeData, id: NodeId) -> bool:
+def is_lost_data_on(view: StoreView, lost_data: LostVolumeData, node_id: NodeId) -> bool:
     """Return whether the lost data is on this node, which may have rejoined under the same hostname."""
-    node = find_data_node(view, lost)
-    return id in (lost.node_id, None if node is None else node.id)
+    node = find_data_node(view, lost_data)
+    return node_id in (lost_data.node_id, None if node is None else node.id)

@@ -39,12 +39,12 @@ class MovesPlanner:
     name = "moves"
     slice_keys = 50
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[VolumeMovesMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[VolumeMovesMemory, Iterable[str]]:
         """Return the initial memory and the keys to plan: the names of all volumes that are being moved, and the key
         for drained nodes.
         """
         names = frozenset([volume.name for volume in view.volumes.all() if volume.move is not None])
-        return VolumeMovesMemory(names, aside=frozenset(aside)), (*sorted(names), DRAINED_NODES_KEY)
+        return VolumeMovesMemory(names, aside=frozenset(quarantined_ids)), (*sorted(names), DRAINED_NODES_KEY)
 
     def dirty(self, event: Event, memory: VolumeMovesMemory) -> Iterable[str]:
         before, after = event.before, event.after

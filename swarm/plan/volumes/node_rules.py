@@ -54,9 +54,9 @@ def decode_generation(fields: Mapping[str, Any] | None) -> Generation | None:
     return Generation(str(fields["volume_id"]), int(fields["number"]), str(fields["token"]), ancestors, includes)
 
 
-def encode_marker(stored: StoredMarker) -> str:
+def encode_marker(stored_marker: StoredMarker) -> str:
     """Return the text of a marker file."""
-    fields = asdict(stored)
+    fields = asdict(stored_marker)
     return json.dumps({"version": MARKER_VERSION, **fields.pop("marker"), **fields}) + "\n"
 
 
@@ -119,20 +119,22 @@ class DisplacedDataAction(Enum):
     REFUSE = auto()
 
 
-def decide_displacement(old: StoredMarker | None, new: VolumeMarker, *, is_empty: bool) -> DisplacedDataAction:
+def decide_displacement(
+    old_marker: StoredMarker | None, new_marker: VolumeMarker, *, is_empty: bool
+) -> DisplacedDataAction:
     """Decide what to do with the existing data at a volume's mounted path when new data replaces it.
 
-    `old` is the marker of the existing data, and `new` is the marker of the new data.
+    `old_marker` is the marker of the existing data, and `new_marker` is the marker of the new data.
     """
-    if old is not None and old.marker.role is DirectoryRole.PRIMARY:
-        assert old.marker.generation is not None, "a primary directory must have a generation"
+    if old_marker is not None and old_marker.marker.role is DirectoryRole.PRIMARY:
+        assert old_marker.marker.generation is not None, "a primary directory must have a generation"
         # Data without a generation cannot prove that it is the newer of the two.
-        if new.generation is None or is_same_or_newer(old.marker.generation, new.generation.token):
+        if new_marker.generation is None or is_same_or_newer(old_marker.marker.generation, new_marker.generation.token):
             return DisplacedDataAction.REFUSE
         return DisplacedDataAction.DELETE if is_empty else DisplacedDataAction.SET_ASIDE
     if is_empty:
         return DisplacedDataAction.DELETE
-    if old is None or old.is_protected or not _are_writes_included(old.marker, new):
+    if old_marker is None or old_marker.is_protected or not _are_writes_included(old_marker.marker, new_marker):
         return DisplacedDataAction.SET_ASIDE
     return DisplacedDataAction.DELETE_IF_UNCHANGED
 
@@ -142,30 +144,42 @@ def is_same_or_newer(generation: Generation | None, token: str) -> bool:
     return generation is not None and (generation.token == token or token in generation.ancestors)
 
 
-def _are_writes_included(old: VolumeMarker, new: VolumeMarker) -> bool:
+def _are_writes_included(old_marker: VolumeMarker, new_marker: VolumeMarker) -> bool:
     """Return whether the new data contains every write that the old data had when its marker was written.
 
-    `old` is the marker of a directory whose role is SUPERSEDED or INCOMING.
+    `old_marker` is the marker of a directory whose role is SUPERSEDED or INCOMING.
     """
-    if old.role is DirectoryRole.INCOMING and not new.snapshot and old.successor and old.successor == new.successor:
+    if (
+        old_marker.role is DirectoryRole.INCOMING
+        and not new_marker.snapshot
+        and old_marker.successor
+        and old_marker.successor == new_marker.successor
+    ):
         return True  # the same move is repeating its final pass
-    if new.generation is None:
+    if new_marker.generation is None:
         return False
-    if old.role is DirectoryRole.SUPERSEDED and old.successor in (new.generation.token, *new.generation.includes):
+    if old_marker.role is DirectoryRole.SUPERSEDED and old_marker.successor in (
+        new_marker.generation.token,
+        *new_marker.generation.includes,
+    ):
         return True  # the successor started from all of this data
-    if new.snapshot and old.generation is not None and old.generation.token == new.generation.token:
+    if (
+        new_marker.snapshot
+        and old_marker.generation is not None
+        and old_marker.generation.token == new_marker.generation.token
+    ):
         return False  # a snapshot lacks the later writes of its own generation
-    return new.generation.has_all_writes_of(old.generation, old.snapshot)
+    return new_marker.generation.has_all_writes_of(old_marker.generation, old_marker.snapshot)
 
 
-def matches_promotion(stored: StoredMarker | None, token: str) -> bool:
-    """Return whether the directory with the marker `stored` is the directory that a promotion identifies by `token`.
+def matches_promotion(stored_marker: StoredMarker | None, token: str) -> bool:
+    """Return whether the directory with the marker `stored_marker` is the directory that a promotion identifies by `token`.
 
     An empty token identifies data that has no generation.
     """
-    if stored is None:
+    if stored_marker is None:
         return not token
-    return token == stored.token or (bool(token) and token == stored.marker.successor)
+    return token == stored_marker.token or (bool(token) and token == stored_marker.marker.successor)
 
 
 @frozen

@@ -267,7 +267,7 @@ def _find_last_writers(tasks: Iterable[Task]) -> list[Task]:
     return list({(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task)}.values())
 
 
-def record_writers(view: StoreView, volume: LocalVolume, stored: Volume | None, now: Instant) -> Volume | None:
+def record_writers(view: StoreView, volume: LocalVolume, stored_volume: Volume | None, now: Instant) -> Volume | None:
     """Return the volume with the nodes of its running tasks recorded as primaries, or None if no task has written to
     the volume yet.
 
@@ -276,19 +276,21 @@ def record_writers(view: StoreView, volume: LocalVolume, stored: Volume | None, 
     """
     tasks = _find_owner_tasks(view, volume)
     writers = [task for task in tasks if is_task_active(view, task) and has_task_ever_run(task)]
-    if stored is None and not writers:
+    if stored_volume is None and not writers:
         writers = _find_last_writers(tasks)
     used = list(dict.fromkeys(task.node_id for task in writers))
     if not used:
-        return stored
-    found = evolve(stored, is_unlisted=False) if stored is not None else Volume(volume.name, created_at=now)
+        return stored_volume
+    found = (
+        evolve(stored_volume, is_unlisted=False) if stored_volume is not None else Volume(volume.name, created_at=now)
+    )
     for id in used:
         directory = find_directory(found, id)
         is_marked = directory is not None and directory.marker.generation is not None
         if id not in found.nodes and not is_marked and (not _has_generation(found) or may_add_primary(view, found)):
             home = VolumePrimary(id, format_node_name(view, id), is_extra=may_add_primary(view, found))
             found = evolve(found, homes=(*found.homes, home), removed_id="")
-    return _drop_unused_primaries(view, found, used) if found.homes else stored
+    return _drop_unused_primaries(view, found, used) if found.homes else stored_volume
 
 
 def _drop_unused_primaries(view: StoreView, volume: Volume, used_node_ids: Collection[NodeId]) -> Volume:

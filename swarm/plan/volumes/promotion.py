@@ -17,22 +17,29 @@ from swarm.plan.volumes.directories import find_newest_generations, list_reporte
 
 
 def derive_promoted_generation(
-    volume: Volume, replaced: Iterable[VolumePrimary], chosen: VolumeDirectory | None, snapshot: str, token: str
+    volume: Volume,
+    replaced_primaries: Iterable[VolumePrimary],
+    chosen_directory: VolumeDirectory | None,
+    snapshot: str,
+    token: str,
 ) -> Generation:
-    """Return the new generation for a promotion of the directory `chosen`, or for an empty volume if `chosen` is None.
+    """Return the new generation for a promotion of `chosen_directory`, or for an empty volume if that is None.
 
-    The new generation supersedes the generations of the primaries in `replaced`. `snapshot` is the snapshot ID if the
+    The new generation supersedes the generations of the primaries in `replaced_primaries`. `snapshot` is the snapshot ID if the
     chosen directory is a replica, and an empty string otherwise.
     """
-    own = None if chosen is None else chosen.marker.generation
-    parents = [*filter(None, [own]), *(home.generation for home in replaced if home.generation is not None)]
+    own = None if chosen_directory is None else chosen_directory.marker.generation
+    parents = [*filter(None, [own]), *(home.generation for home in replaced_primaries if home.generation is not None)]
     volume_ids = {parent.volume_id for parent in parents}
     parents += find_newest_generations(one for one in list_reported_generations(volume) if one.volume_id in volume_ids)
     includes = [snapshot, *_find_older_snapshots(volume, snapshot)] if snapshot else []
-    if chosen is not None and own is not None:
+    if chosen_directory is not None and own is not None:
         # Only the directory in which a generation was written has all of it. Incoming or quarantined data may be an
         # earlier state.
-        is_complete = chosen.is_mounted_path and chosen.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.SUPERSEDED)
+        is_complete = chosen_directory.is_mounted_path and chosen_directory.marker.role in (
+            DirectoryRole.PRIMARY,
+            DirectoryRole.SUPERSEDED,
+        )
         includes += [own.token, *own.includes] if is_complete and not snapshot else own.includes
     return derive_generation(token, parents, includes)
 

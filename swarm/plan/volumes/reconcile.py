@@ -78,12 +78,12 @@ def create_unlisted_volume(name: str, now: Instant) -> Volume:
     return Volume(name, created_at=now, is_unlisted=True)
 
 
-def replace_directories(volume: Volume, node_id: NodeId, reported: Iterable[VolumeDirectory]) -> Volume:
+def replace_directories(volume: Volume, node_id: NodeId, reported_directories: Iterable[VolumeDirectory]) -> Volume:
     """Return the volume with one node's directories replaced by the directories that the node has just reported. A
     directory keeps its earlier size measurement until its marker changes.
     """
     fresh: dict[str, VolumeDirectory] = {}
-    for directory in reported:
+    for directory in reported_directories:
         old = find_directory(volume, node_id, directory.location)
         if old is not None and directory.marker.role is DirectoryRole.UNREADABLE:
             directory = evolve(directory, marker=evolve(directory.marker, generation=old.marker.generation))
@@ -307,15 +307,15 @@ def _continue_verification(view: StoreView, volume: Volume, ids: IdGenerator) ->
     return evolve(volume, homes=(home,), verification=None)
 
 
-def _is_node_still_awaited(view: StoreView, volume: Volume, awaited: AwaitedNode) -> bool:
-    if not awaited.is_former_manager:
-        node = view.node(awaited.node_id)
+def _is_node_still_awaited(view: StoreView, volume: Volume, awaited_node: AwaitedNode) -> bool:
+    if not awaited_node.is_former_manager:
+        node = view.node(awaited_node.node_id)
         return node is not None and node.volume_report is VolumeReportState.AWAITED and not is_fenced(node)
-    if awaited.was_primary and all(view.node(home.node_id) is not None for home in volume.homes):
+    if awaited_node.was_primary and all(view.node(home.node_id) is not None for home in volume.homes):
         return False  # its data was recognized on another node
     # The hostname only ends the wait. The host's markers still determine which data it holds.
     return not any(
-        node.description.hostname == awaited.hostname and has_reported_directories(node) for node in view.nodes()
+        node.description.hostname == awaited_node.hostname and has_reported_directories(node) for node in view.nodes()
     )
 
 
@@ -388,13 +388,13 @@ def _track_lost_data(view: StoreView, volume: Volume, now: Instant) -> Volume:
     return evolve(volume, copies=evolve(volume.copies, lost=tuple(lost[-LOSS_HISTORY_MAX:])))
 
 
-def _is_lost_data_relevant(view: StoreView, volume: Volume, lost: LostVolumeData) -> bool:
-    if lost.is_set_aside:
+def _is_lost_data_relevant(view: StoreView, volume: Volume, lost_data: LostVolumeData) -> bool:
+    if lost_data.is_set_aside:
         return (
-            not has_reported_directories(view.node(lost.node_id))
-            or find_directory(volume, lost.node_id, lost.name) is not None
+            not has_reported_directories(view.node(lost_data.node_id))
+            or find_directory(volume, lost_data.node_id, lost_data.name) is not None
         )
-    return all(home.node_id != lost.node_id for home in volume.homes)
+    return all(home.node_id != lost_data.node_id for home in volume.homes)
 
 
 def _find_former_primaries(volume: Volume) -> Collection[VolumeDirectory]:

@@ -38,10 +38,10 @@ class ReplicationPlanner:
     name = "copies"
     slice_keys = 50
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[ReplicationMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[ReplicationMemory, Iterable[str]]:
         """Return the initial state and keys: all replicated volumes."""
-        names = frozenset([volume.name for volume in view.volumes.all() if _is_replicated(volume)]) - {*aside}
-        return ReplicationMemory(names, aside=frozenset(aside)), sorted(names)
+        names = frozenset([volume.name for volume in view.volumes.all() if _is_replicated(volume)]) - {*quarantined_ids}
+        return ReplicationMemory(names, aside=frozenset(quarantined_ids)), sorted(names)
 
     def dirty(self, event: Event, memory: ReplicationMemory) -> Iterable[str]:
         if event.kind is Kind.VOLUME:

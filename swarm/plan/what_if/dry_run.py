@@ -89,14 +89,14 @@ class DryRun:
             planner_state.keys = dict.fromkeys(keys)
             planner_state.wake = {}
 
-    def _quarantine(self, planner_state: _PlannerState, bug: PlanningError) -> None:
+    def _quarantine(self, planner_state: _PlannerState, error: PlanningError) -> None:
         """Restart a planner, excluding the objects that made it crash. The restart is needed because the crash may have
         left the planner's state partly updated.
         """
         # If these objects are already quarantined, restarting would only crash again.
-        if not self._quarantines or planner_state.aside.issuperset(bug.ids):
-            raise bug
-        planner_state.aside = planner_state.aside.union(bug.ids)
+        if not self._quarantines or planner_state.aside.issuperset(error.ids):
+            raise error
+        planner_state.aside = planner_state.aside.union(error.ids)
         self._start_planner(planner_state)
 
     def commit(

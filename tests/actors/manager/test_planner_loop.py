@@ -136,7 +136,7 @@ class Recorder:
     again: dict[str, tuple[str, ...]] = field(factory=dict)
     changes: bool = True
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[int, Iterable[str]]:
         return 0, self.first
 
     def dirty(self, event: Event, memory: int) -> Iterable[str]:
@@ -272,7 +272,7 @@ async def test_unknown_outcome_does_not_restore_memory_from_before_a_restart(aut
     class Knowing(Recorder):
         starts = 0
 
-        def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
+        def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[int, Iterable[str]]:
             self.starts += 1
             return 100 * self.starts, self.first
 
@@ -422,9 +422,9 @@ class FailingPlanner(Recorder):
     bug: type[Exception] = RecursionError
     aside: list[frozenset[str]] = field(factory=list)
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
-        self.aside.append(frozenset(aside))
-        return 0, [key for key in self.first if key not in aside]
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[int, Iterable[str]]:
+        self.aside.append(frozenset(quarantined_ids))
+        return 0, [key for key in self.first if key not in quarantined_ids]
 
     def plan(self, view: StoreView, keys: Collection[str], memory: int, now: Instant, ids: IdGenerator) -> Plan[int]:
         for key in keys:
@@ -462,9 +462,9 @@ async def test_widely_spaced_failures_do_not_cause_quarantine(autojump_clock: An
     class Once(FailingPlanner):
         """A planner that fails on `b` only once each time the test sets `bad`."""
 
-        def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
+        def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[int, Iterable[str]]:
             self.bad = frozenset()
-            return super().start(view, aside)
+            return super().start(view, quarantined_ids)
 
     planner = Once(first=("a", "b"))
     async with open_scope("s") as scope:
@@ -496,7 +496,7 @@ async def test_bug_not_tied_to_an_object_restarts_the_planner_with_backoff(autoj
     class Broken(Recorder):
         tries: list[float] = field(factory=list)
 
-        def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
+        def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[int, Iterable[str]]:
             self.tries.append(trio.current_time())
             if len(self.tries) < 5:
                 raise ZeroDivisionError

@@ -191,7 +191,7 @@ def set_back_clock_repeats() -> list[Patch]:
 
 def new_leader_starts_nothing() -> list[Patch]:
     """A schedule fires only under the leader under which it was created."""
-    return [(runs.RunsPlanner, "start", lambda self, view, aside=(): (runs.RunsMemory(), ()))]
+    return [(runs.RunsPlanner, "start", lambda self, view, quarantined_ids=(): (runs.RunsMemory(), ()))]
 
 
 SCHEDULE_PLANTS = (

@@ -42,10 +42,10 @@ class CsiVolumesPlanner:
     name = "drivers"
     slice_keys = 50
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[CsiPlannerMemory, Iterable[str]]:
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[CsiPlannerMemory, Iterable[str]]:
         """Return the initial memory, and the keys of all CSI volumes and volume groups."""
         volumes = view.volumes.of_drivers
-        known = CsiPlannerMemory(frozenset(aside), {volume.id for volume in volumes.all()})
+        known = CsiPlannerMemory(frozenset(quarantined_ids), {volume.id for volume in volumes.all()})
         for source in volumes.get_sources():
             for revision in volumes.get_consumers(source):
                 known.of_revisions[revision.id] = tuple(find_csi_mounts(revision.spec))
