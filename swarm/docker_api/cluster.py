@@ -188,8 +188,8 @@ def parse_root_ca(settings: JsonField) -> RequestedRootCa:
         certificate = next((one["CACert"] for one in external if not one["CACert"].is_empty), certificate)
     if certificate.is_empty and (external or not key.is_empty):
         certificate.refuse(
-            "the root certificate is missing: pass it with --ca-cert to `docker swarm ca --rotate`, or with "
-            "cacert=FILE in --external-ca to `docker swarm init`"
+            "the root certificate is missing; specify it with `docker swarm ca --rotate --ca-cert FILE`, or add "
+            "`cacert=FILE` to the `--external-ca` option of `docker swarm init`"
         )
     signers = tuple([_parse_external_ca(one, certificate) for one in external])
     return RequestedRootCa(certificate.text().encode(), key.text().encode(), signers)
@@ -199,7 +199,7 @@ def _parse_external_ca(external: JsonFields, certificate: JsonField) -> str:
     external.refuse_unknown(("Protocol", "URL", "CACert"))
     protocol, root = external["Protocol"], external["CACert"]
     if protocol.text().lower() not in ("", "cfssl"):
-        protocol.refuse("only cfssl is supported")
+        protocol.refuse("only cfssl is supported as an external CA protocol")
     if root.text().split() not in ([], certificate.text().split()):
-        root.refuse("this certificate differs from the new root certificate")
+        root.refuse("the external CA's certificate differs from the new root certificate")
     return external["URL"].text()

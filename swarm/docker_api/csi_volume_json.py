@@ -85,7 +85,7 @@ def parse_volume_spec(body: object) -> CsiVolumeSpec:
     )
     mode = asked["AccessMode"].fields()
     if mode["BlockVolume"].value is not None:
-        mode["BlockVolume"].refuse("block devices are not supported: add --type mount")
+        mode["BlockVolume"].refuse("block devices are not supported; create the volume with `--type mount`")
     mount, places = mode["MountVolume"].fields(), asked["AccessibilityRequirements"].fields()
     size, secrets = asked["CapacityRange"].fields(), [one.fields() for one in asked["Secrets"].items()]
     return CsiVolumeSpec(

@@ -88,15 +88,19 @@ def _has_label(labels: Mapping[str, str], label_filter: str) -> bool:
 def _compile_expressions(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
     """Compile the regular expressions of one filter key. Raises INVALID if matching all of them could take too long."""
     if len(texts) > FILTER_REGEXES_MAX:
-        why = f"{FILTER_REGEXES_MAX} are allowed"
-        raise SwarmError(ErrorCode.INVALID, f"filters: {len(texts)} regular expressions are too complex; {why}")
+        raise SwarmError(
+            ErrorCode.INVALID,
+            f"filters: {len(texts)} regular expressions are too complex to match; at most {FILTER_REGEXES_MAX} are allowed",
+        )
     patterns, paths = [], 0.0
     for text in texts:
         patterns.append(_compile_expression(text))
         paths += _estimate_backtracking_paths(text)
         if paths > BACKTRACKING_PATHS_MAX:
-            why = "use fewer alternatives, repetitions or values"
-            raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is too complex; {why}")
+            hint = "use fewer alternatives, repetitions or values"
+            raise SwarmError(
+                ErrorCode.INVALID, f"filters: regular expression {truncate_input(text)} is too complex; {hint}"
+            )
     return patterns
 
 
@@ -118,8 +122,10 @@ def _compile_expression(text: str) -> re.Pattern[str]:
     """Compile a regular expression. Raises INVALID if it could backtrack excessively in Python's regex engine."""
     is_long = len(text) > REGEX_LENGTH_MAX or len(_BRANCH_PATTERN.findall(text)) > REGEX_BRANCHES_MAX
     if is_long or _UNBOUNDED_REGEX_PATTERN.search(text):
-        why = f"`.*`, `?` and groups may occur at most {REGEX_BRANCHES_MAX} times in total, and groups may not be repeated"
-        raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is too complex; {why}")
+        hint = f"`.*`, `?` and groups may occur at most {REGEX_BRANCHES_MAX} times in total, and groups may not be repeated"
+        raise SwarmError(
+            ErrorCode.INVALID, f"filters: regular expression {truncate_input(text)} is too complex; {hint}"
+        )
     try:
         return re.compile(text)
     except (re.error, OverflowError):

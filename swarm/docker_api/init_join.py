@@ -124,7 +124,9 @@ def parse_force_new_cluster_request(
     fields = JsonField(body).fields()
     asked = parse_init_request({**body, "ListenAddr": listen}, resolve_interface)
     if fields["ListenAddr"].text() not in ("", DEFAULT_LISTEN_ADDRESS, listen):
-        fields["ListenAddr"].refuse(f"this manager listens on {listen}; change that with `swarm up --listen`")
+        fields["ListenAddr"].refuse(
+            f"this manager listens on {listen}; change the listen address with `swarm up --listen`"
+        )
     if asked.availability is not Availability.ACTIVE or asked.settings.address_pools or asked.settings.data_path_port:
         JsonField(True, "ForceNewCluster").refuse("cannot change the availability, address pools or data path port")
     return ForceNewClusterRequest(asked.addresses.advertise, fields["Spec"], asked.settings.autolock, asked.root)

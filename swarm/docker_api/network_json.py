@@ -143,7 +143,9 @@ def parse_network_spec(body: object) -> NetworkSpec:
     if fields["Scope"].text() not in ("", "swarm"):
         fields["Scope"].refuse("cluster networks must have swarm scope")
     if fields["EnableIPv4"].value is False:
-        fields["EnableIPv4"].refuse("cluster networks always have IPv4; IPv6 can only be added")
+        fields["EnableIPv4"].refuse(
+            "IPv4 cannot be disabled on a cluster network; IPv6 can be enabled only in addition to IPv4"
+        )
     options = fields["Options"].mapping()
     mtu = options.pop(MTU_OPTION, "")
     is_encrypted = options.pop(ENCRYPTED_OPTION, "false") != "false"
@@ -200,5 +202,6 @@ def list_gateway_warnings(body: object) -> list[str]:
     configs = JsonField(body).fields()["IPAM"].fields()["Config"].items()
     chosen = [gateway for config in configs if (gateway := config.fields()["Gateway"].text())]
     return [
-        f"gateway {it} has no effect: each node uses the first address of its own range as the gateway" for it in chosen
+        f"gateway {gateway} has no effect: each node uses the first address of its own range as the gateway"
+        for gateway in chosen
     ]

@@ -61,7 +61,9 @@ def parse_node_spec(body: object, current: NodeSpec) -> NodeSpec:
     fields = JsonField(body).fields()
     fields.refuse_unknown(("Name", "Labels", "Role", "Availability", "Membership"))
     if fields["Membership"].text() not in ("", "accepted"):
-        fields["Membership"].refuse("membership must be accepted; to remove a node, use `docker node rm`")
+        fields["Membership"].refuse(
+            'the only supported membership is "accepted"; to remove a node, use `docker node rm`'
+        )
     return evolve(
         current,
         labels=fields["Labels"].mapping(),

@@ -181,7 +181,8 @@ def pin_to_volume_node(service: ImportableService, nodes: Collection[str]) -> Se
     (node,) = service.runs_on
     if node not in nodes:
         text = (
-            f"the service's volume {volumes[0]} is on {node}, which is not a node of this cluster: join that host first"
+            f"the service's volume {volumes[0]} is on {node}, which is not a node of this cluster; "
+            "join that host to the cluster first"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text)
     placement = spec.task.placement
@@ -197,13 +198,14 @@ def list_import_notes(service: ImportableService, spec: ServiceSpec) -> Iterator
         yield f"pinned to node {service.runs_on[0]}, which holds the service's volume {_list_local_volumes(spec)[0]}"
     ports = [str(port.published) for port in spec.ports if port.published and _is_ingress(port)]
     if ports and service.runs_on:
-        yield f"port {', '.join(ports)} is routed to the imported service as soon as it runs"
+        yield f"traffic to port {', '.join(ports)} is routed to the imported service as soon as that service is running"
     if isinstance(spec.mode, Replicated) and not spec.mode.replicas:
         volumes = _list_local_volumes(spec)
-        where = f" --constraint-add node.hostname==NODE, where NODE has its volume {volumes[0]}" if volumes else ""
+        constraint = " --constraint-add node.hostname==NODE" if volumes else ""
+        node_hint = f", where NODE is the node that holds volume {volumes[0]}" if volumes else ""
         yield (
-            f"the service has no replicas, as in Docker Swarm; to start it, run swarm svc update {spec.name} "
-            f"--replicas 1{where}"
+            "the service has no replicas, as in Docker Swarm; to start the service, run "
+            f"`swarm svc update {spec.name} --replicas 1{constraint}`{node_hint}"
         )
 
 

@@ -71,13 +71,15 @@ def grant_directory_access(workload: Workload, group_id: int) -> None:
         for path in dict.fromkeys(own):
             disk.change_owner(path, UNCHANGED_ID, group_id)
             disk.set_mode(path, DIRECTORY_MODE)
-        closed = [str(path) for path in PurePath(workload.files_dir).parents if not disk.is_world_searchable(str(path))]
+        inaccessible_dirs = [
+            str(path) for path in PurePath(workload.files_dir).parents if not disk.is_world_searchable(str(path))
+        ]
     except OSError as error:
         raise TemporaryError(f"cannot give the task's user access to {error.filename}: {error.strerror}") from None
-    if closed:
+    if inaccessible_dirs:
         raise ExecutorError(
-            f"the task's user cannot reach its secrets and configs: {closed[-1]} is not accessible to other "
-            f"users; run `chmod o+x {closed[-1]}`"
+            f"the task's user cannot read the task's secrets and configs: directory {inaccessible_dirs[-1]} is not "
+            f"accessible to other users; run `chmod o+x {inaccessible_dirs[-1]}`"
         )
 
 

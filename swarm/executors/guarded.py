@@ -54,7 +54,7 @@ async def force_stop_task(executor: Executor, workload: Workload) -> None:
     except TemporaryError:
         raise
     except Exception as bug:
-        log.info("deleting task %s because it cannot be stopped otherwise: %r", workload.task_id, bug)
+        log.info("discarding task %s because its controller failed to terminate the task: %r", workload.task_id, bug)
         await executor.discard(workload.task_id)
 
 

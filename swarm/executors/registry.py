@@ -59,7 +59,8 @@ def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUT
     for name in available if AUTO_EXECUTOR_NAME in wanted else wanted:
         if name not in available:
             raise ExecutorUnavailable(
-                f"there is no executor {name!r}; installed: {', '.join(sorted(available))}, or {AUTO_EXECUTOR_NAME}"
+                f"unknown executor {name!r}; use {AUTO_EXECUTOR_NAME} or an installed executor: "
+                f"{', '.join(sorted(available))}"
             )
         try:
             executor = _load_factory(available[name])(context)

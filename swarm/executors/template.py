@@ -145,7 +145,7 @@ def expand_files(
             growth += len(data) - len(contents[use])
             if growth > FILES_GROWTH_BYTES_MAX:
                 raise TemplateLimitError(
-                    f"templates add more than {FILES_GROWTH_BYTES_MAX >> 20} MiB to the task's files"
+                    f"expanding templates adds more than {FILES_GROWTH_BYTES_MAX >> 20} MiB to the task's secrets and configs"
                 )
         except TemplateError as error:
             may_leak = use.kind is FileKind.SECRET and not isinstance(error, TemplateLimitError)
@@ -303,19 +303,21 @@ class _SpecTemplateExpander:
         texts = (mount.source, mount.target, *mount.labels.values(), *mount.driver_options.values())
         if not any("{{" in text for text in texts):
             return mount
-        of_mount = f"of mount {truncate_input(mount.target)}"
+        mount_target = truncate_input(mount.target)
 
-        def expand_path(what: str, text: str) -> str:
-            path = self.expand_field(f"{what} {of_mount}", text)
+        def expand_path(field_name: str, text: str) -> str:
+            path = self.expand_field(f"{field_name} of mount {mount_target}", text)
             if len(path) > PATH_LENGTH_MAX and path != text:
                 raise TemplateLimitError(
-                    f"{what} {of_mount}: the path expands to more than {PATH_LENGTH_MAX} characters"
+                    f"{field_name} of mount {mount_target}: the path expands to more than {PATH_LENGTH_MAX} characters"
                 )
             return path
 
         def expand_labels(what: str, labels: Mapping[str, str]) -> dict[str, str]:
             return {
-                key: self.expand_field(f"{what} {truncate_input(key)} {of_mount}", text) if "{{" in text else text
+                key: self.expand_field(f"{what} {truncate_input(key)} of mount {mount_target}", text)
+                if "{{" in text
+                else text
                 for key, text in labels.items()
             }
 

@@ -102,7 +102,7 @@ class SimulatedMachine:
     def ask(self) -> None:
         """Raise `TemporaryError` if the runtime is stopped."""
         if self.is_silent:
-            raise TemporaryError("the simulated runtime does not answer; is it running?")
+            raise TemporaryError("the simulated runtime is not responding; is it running?")
 
     def power_off(self) -> None:
         """Simulate a power loss: every task exits at once. The disk is kept, but the secrets and configs in memory are
@@ -158,7 +158,7 @@ class SimulatedController:
         task = self._find_task()
         if task is None:
             await trio.lowlevel.checkpoint()
-            return Exit(None, "it was never started")
+            return Exit(None, "the task was never started")
         if task.script.unhealthy_s is not None and task.started_at is not None and _has_health_check(self._workload):
             if (exit := await self._wait_for_exit(task, task.script.unhealthy_s)) is not None:
                 return exit
@@ -234,7 +234,7 @@ class SimulatedController:
         self._machine.ask()
         if task.temporary_errors_left:
             task.temporary_errors_left -= 1
-            raise TemporaryError("the simulated runtime does not answer")
+            raise TemporaryError("the simulated runtime is not responding")
         if error:
             raise ExecutorError(error)
 

@@ -320,7 +320,8 @@ async def heal(world: World, also: WorldAction | None = None) -> None:
         await _finish_host_replacements(world)
     if scope.cancelled_caught:
         world.checkers.fail(
-            f"lost hosts were not replaced within {HOST_REPLACEMENT_TIMEOUT_S:g} s after healing: {world.find_problem()}"
+            f"lost hosts were not replaced within {HOST_REPLACEMENT_TIMEOUT_S:g} s after the faults were healed: "
+            f"{world.find_problem()}"
         )
         await trio.sleep_forever()
 

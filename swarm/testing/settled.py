@@ -40,12 +40,12 @@ async def wait_until_settled(
     before = latest = checkers.store.version
     while True:
         now = trio.current_time()
-        found = problem(before if now <= give_up else None)
+        reason = problem(before if now <= give_up else None)
         before, latest = latest, checkers.store.version
-        if found:
+        if reason:
             since = None
             if now > give_up:
-                checkers.fail(f"the cluster has not converged {within_s:g} s after healing: {found}")
+                checkers.fail(f"the cluster has not converged {within_s:g} s after the faults were healed: {reason}")
                 await trio.sleep_forever()
         else:
             since = now if since is None else since

@@ -47,7 +47,7 @@ class SimulatedTask:
     started_at: float | None = None
     ends_at: float | None = None
     """The trio time at which the task exits, if known. It is in the future while the task is running."""
-    exit: Exit = field(default=Exit(None, "it was never started"))
+    exit: Exit = field(default=Exit(None, "the task was never started"))
     files: dict[str, bytes] = field(factory=dict, repr=False)
     """The secrets and configs that the task found when it was last prepared or started, by relative path."""
     addresses: tuple[TaskAddress, ...] = ()

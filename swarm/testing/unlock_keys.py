@@ -81,9 +81,11 @@ def find_lock_problem(files: Mapping[str, bytes], log_keys: int, lock: ManagerLo
         return f"has lock generation {vault.lock.generation}, but the cluster has generation {lock.generation}"
     if lock.key and not vault.open(lock.key, SeededEntropy("look")):
         return "cannot be unlocked with the cluster's unlock key"
-    wrong = [name for name in SECRET_FILES if name in files and files[name].startswith(SEALED_PREFIX) != bool(lock.key)]
-    if wrong or not vault.lock.is_settled:
-        return f"has not finished {'encrypting' if lock.key else 'decrypting'} its secret files: {wrong}"
+    pending_files = [
+        name for name in SECRET_FILES if name in files and files[name].startswith(SEALED_PREFIX) != bool(lock.key)
+    ]
+    if pending_files or not vault.lock.is_settled:
+        return f"has not finished {'encrypting' if lock.key else 'decrypting'} its secret files: {pending_files}"
     if (lock.key and vault.lock.data_key_generation < lock.generation) or log_keys > 1:
         return "has not rotated its data encryption key"
     return ""

@@ -169,29 +169,33 @@ class SimTransfer:
         """Connect to the source node of a receive request. Return the source's transfer process and its matching send
         request, or raise `TreeCopyError`.
         """
-        here, there, network = target.disk.host, request.source.rpartition(":")[0], self._world.network
-        if network.is_blocked(here, there) or network.is_blocked(there, here):
+        target_host, source_host, network = target.disk.host, request.source.rpartition(":")[0], self._world.network
+        if network.is_blocked(target_host, source_host) or network.is_blocked(source_host, target_host):
             await trio.sleep(CONNECT_TIMEOUT_S)
-            raise TreeCopyError(f"the connection to {there} was lost")
-        source = None if there in network.refusing else self._find_process(there)
+            raise TreeCopyError(f"the connection to {source_host} was lost")
+        source = None if source_host in network.refusing else self._find_process(source_host)
         if source is None:
-            raise TreeCopyError(f"{there} refused the connection")
+            raise TreeCopyError(f"{source_host} refused the connection")
         offer = source.offers.get((kind, list_affected_volumes(request)[0]))
         if not isinstance(offer, kind) or offer.token != request.token:
             self._refused_at.setdefault(request.token, trio.current_time())
-            raise UnknownTransferToken(f"{there} {UNKNOWN_TOKEN_MESSAGE}")
+            raise UnknownTransferToken(f"{source_host} {UNKNOWN_TOKEN_MESSAGE}")
         return source, offer
 
     async def _simulate_copy_pass(self, source: _TransferProcessState, target: _TransferProcessState) -> None:
         """Wait for the duration of one copy pass. Raise `TreeCopyError` if the connection broke in the meantime."""
-        here, there, network = target.disk.host, source.disk.host, self._world.network
+        target_host, source_host, network = target.disk.host, source.disk.host, self._world.network
         await trio.sleep(
             self._entropy.uniform(*COPY_PASS_DURATION_RANGE_S)
-            + network.slow.get(here, 0.0)
-            + network.slow.get(there, 0.0)
+            + network.slow.get(target_host, 0.0)
+            + network.slow.get(source_host, 0.0)
         )
-        if source.life.revoked or network.is_blocked(here, there) or network.is_blocked(there, here):
-            raise TreeCopyError(f"the connection to {there} was lost")
+        if (
+            source.life.revoked
+            or network.is_blocked(target_host, source_host)
+            or network.is_blocked(source_host, target_host)
+        ):
+            raise TreeCopyError(f"the connection to {source_host} was lost")
 
     # --- moves -----------------------------------------------------------------------------------------------------
     async def _receive_volume(self, target: _TransferProcessState, request: transfer.ReceiveVolume) -> transfer.Done:

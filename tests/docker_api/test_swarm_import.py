@@ -189,5 +189,5 @@ def test_stopped_service_gets_a_hint_to_start_on_its_volumes_node() -> None:
     stopped = make_imported_service(mounts=(Mount("/data", "kv"),), runs_on=(), mode=Replicated(0))
     (note,) = list_import_notes(stopped, stopped.spec)
     assert note.endswith(
-        "swarm svc update kv --replicas 1 --constraint-add node.hostname==NODE, where NODE has its volume kv"
+        "`swarm svc update kv --replicas 1 --constraint-add node.hostname==NODE`, where NODE is the node that holds volume kv"
     )

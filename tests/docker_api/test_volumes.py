@@ -61,7 +61,7 @@ def test_csi_volume_and_publish_contexts_are_not_exposed() -> None:
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
-        ({"AccessMode": {"BlockVolume": {}}}, "add --type mount"),
+        ({"AccessMode": {"BlockVolume": {}}}, "with `--type mount`"),
         ({"AccessMode": {"Scope": "many"}}, "must be one of single, multi"),
         ({"Availability": "gone"}, "must be active, pause or drain"),
         ({"Shape": "fast"}, "this setting is not supported here"),

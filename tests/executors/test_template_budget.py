@@ -126,7 +126,7 @@ def test_file_may_have_thousands_of_placeholders() -> None:
 def test_growth_of_all_files_of_a_task_is_limited() -> None:
     uses = [FileReference(FileKind.CONFIG, "settings", target=f"copy-{number}") for number in range(10)]
     contents = dict.fromkeys(uses, nest_joins(6).encode())
-    with pytest.raises(ExecutorError, match="templates add more than 16 MiB"):
+    with pytest.raises(ExecutorError, match="templates adds more than 16 MiB"):
         list(template.expand_files(workload(ProcessSpec(("a",))), uses, contents))
 
 

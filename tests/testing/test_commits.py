@@ -36,8 +36,8 @@ def make_disks(*ends: int) -> Any:
     [
         (11, (12, 11, 8), ""),
         (9, (12, 11, 8), "directly committed entry 9 from the earlier term 1"),
-        (11, (12, 10, 8), "before a majority of voters had persisted it"),
-        (11, (12, 10, 8, 12), "before a majority of voters had persisted it"),
+        (11, (12, 10, 8), "before a majority of voters had persisted the entry"),
+        (11, (12, 10, 8, 12), "before a majority of voters had persisted the entry"),
     ],
 )
 def test_commit_requires_current_term_entry_on_a_majority_of_voter_disks(

@@ -42,12 +42,12 @@ def test_node_without_a_reported_hostname_may_call_from_any_host() -> None:
 @pytest.mark.parametrize(
     ("caller", "words"),
     [
-        (Caller("w", "worker", "c", "w1:40001"), "may not be sent by this role"),
-        (Caller("", "anonymous", "", "w1:40001"), "may not be sent by this role"),
+        (Caller("w", "worker", "c", "w1:40001"), "is not allowed for the caller's role"),
+        (Caller("", "anonymous", "", "w1:40001"), "is not allowed for the caller's role"),
         (Caller("w", "manager", "c", "w1:40001"), "that node was never a manager"),
         (Caller("m", "manager", "other", "m1:40001"), "from another cluster"),
         (Caller("x", "manager", "c", "m1:40001"), "never joined"),
-        (Caller("m", "manager", "c", "w1:40001"), "came from host w1, but that node runs on host m1"),
+        (Caller("m", "manager", "c", "w1:40001"), "came from host w1, but the caller's node runs on host m1"),
     ],
 )
 def test_forbidden_message_is_reported(caller: Caller, words: str) -> None:

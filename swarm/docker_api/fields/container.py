@@ -269,7 +269,8 @@ class RuntimeConverter:
             json_field.refuse("mismatched Runtime and *Spec fields: a service needs a ContainerSpec")
         if image.startswith(PLACEHOLDER_IMAGE):
             fields["Image"].refuse(
-                "this image is a placeholder for a service that cannot be shown here; change it with swarm svc update"
+                "this image is a placeholder for a service that the Docker API cannot represent; "
+                "update the service with `swarm svc update`"
             )
         if isinstance(current.runtime, GenericSpec):
             shown = f"{current.runtime.kind.lower()}{GENERIC_IMAGE_SUFFIX}"
@@ -277,10 +278,12 @@ class RuntimeConverter:
                 fields["Image"].refuse("the runtime of a service cannot change; create another service")
             return current
         if image.removesuffix(":latest").endswith(GENERIC_IMAGE_SUFFIX):
-            fields["Image"].refuse("services of other executors cannot be created through this API")
+            fields["Image"].refuse("only container and process services can be created through the Docker API")
         if not image.startswith(PROCESS_IMAGE_PREFIX):
             if not isinstance(current.runtime, ContainerSpec):
-                fields["Image"].refuse("a service that runs processes cannot be given an image; create another service")
+                fields["Image"].refuse(
+                    "a process service cannot be changed to run a container image; create another service"
+                )
             return _reuse_if_equal(CONTAINER_SECTION.read(json_field, current, names), current)
         if not isinstance(current.runtime, ProcessSpec):
             current = evolve(current, runtime=ProcessSpec(()))

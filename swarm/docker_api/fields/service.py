@@ -101,15 +101,15 @@ class TaskNetworksConverter:
 
     def read(self, json_field: JsonField, current: TaskSpec, names: NameTranslator) -> TaskSpec:
         uses = _NETWORKS_CONVERTER.read(json_field, current.networks, names)
-        own = {use.name for use in uses} & {HOST_NETWORK, BRIDGE_NETWORK}
-        if own and len(uses) > 1:
-            json_field.refuse(f"network {min(own)} cannot be combined with other networks")
-        networks = () if own else uses
+        predefined_networks = {use.name for use in uses} & {HOST_NETWORK, BRIDGE_NETWORK}
+        if predefined_networks and len(uses) > 1:
+            json_field.refuse(f"network {min(predefined_networks)} cannot be combined with other networks")
+        networks = () if predefined_networks else uses
         if not isinstance(current.runtime, ContainerSpec):
             if uses:
                 json_field.refuse("only containers can join networks")
             return current
-        mode = NetworkMode.HOST if HOST_NETWORK in own else NetworkMode.DEFAULT
+        mode = NetworkMode.HOST if HOST_NETWORK in predefined_networks else NetworkMode.DEFAULT
         if (networks, mode) == (current.networks, current.runtime.network):
             return current
         return evolve(current, networks=networks, runtime=evolve(current.runtime, network=mode))

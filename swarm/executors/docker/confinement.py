@@ -159,7 +159,7 @@ def _check_privilege_granted(confinement: Confinement, subject: str, privilege: 
 
 def _build_missing_privilege_error(subject: str, privilege: Privilege, remedy: str) -> ExecutorError:
     return ExecutorError(
-        f"{subject} needs host privileges ({privilege.value}), which this revision was not granted; {remedy}"
+        f"{subject} needs host privileges ({privilege.value}), which this revision of the service was not granted; {remedy}"
     )
 
 
@@ -196,14 +196,18 @@ async def _check_volume_allowed(
     An existing volume is checked against its own driver options, because the engine ignores the options in the mount.
     """
     name, declared = mount["Source"], mount.get("VolumeOptions", {}).get("DriverConfig")
-    what = f"volume {truncate_input(name)}" if name else f"the volume at {truncate_input(mount['Target'])}"
+    volume_description = (
+        f"volume {truncate_input(name)}" if name else f"the volume at {truncate_input(mount['Target'])}"
+    )
     is_foreign = bool(name) and not is_generated and not any(is_in_stack(name, stack) for stack in confinement.stacks)
     if is_foreign:
-        _check_privilege_granted(confinement, what, Privilege.FOREIGN_VOLUMES)
+        _check_privilege_granted(confinement, volume_description, Privilege.FOREIGN_VOLUMES)
     found = await engine.find("volume", name) if name else None
     if found is None:
         _check_privilege_granted(
-            confinement, what, classify_volume(declared["Name"], declared["Options"]) if declared else None
+            confinement,
+            volume_description,
+            classify_volume(declared["Name"], declared["Options"]) if declared else None,
         )
         return
     privilege = classify_volume(found.get("Driver") or "", found.get("Options") or {})
@@ -213,7 +217,8 @@ async def _check_volume_allowed(
     is_declared = declared is not None and (declared["Name"] != "local" or declared["Options"])
     if not (is_declared and privilege in confinement.granted):
         raise ExecutorError(
-            f"{what} already exists on this node, with a driver or options that need host privileges ({privilege.value}); "
+            f"{volume_description} already exists on this node, with a driver or options that need "
+            f"host privileges ({privilege.value}); "
             "use another name, or ask an admin to remove the volume or to declare its options in the mount"
         )
 

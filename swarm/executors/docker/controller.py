@@ -186,12 +186,13 @@ class DockerController:
         found = (await self._get_observation()).found
         if self._sidecar_target is None or not self._sidecar_target.is_task or found is None:
             return await self._wait_for_exit(enforce_health=True)
-        first = await race(
+        outcome = await race(
             partial(self._wait_for_exit, enforce_health=True), partial(self._sidecar_target.wait_for_exit, found)
         )
-        if isinstance(first, Exit):
-            return first
-        raise TaskExited(f"the task lost its network because {first} exited", await self.shutdown())
+        if isinstance(outcome, Exit):
+            return outcome
+        target_name = outcome
+        raise TaskExited(f"the task lost its network because {target_name} exited", await self.shutdown())
 
     async def _wait_for_exit(self, *, enforce_health: bool = False) -> Exit:
         """Wait for the container to exit and return its exit status. With `enforce_health`, an unhealthy container is
@@ -274,7 +275,7 @@ class DockerController:
         """
         state = container_info["State"]
         exit = (
-            Exit(None, state.get("Error") or "it was never started")
+            Exit(None, state.get("Error") or "the container was never started")
             if state["Status"] == CREATED_STATE
             else parse_exit_status(state)
         )

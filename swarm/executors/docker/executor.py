@@ -282,7 +282,8 @@ class DockerExecutor(LeaseGuardMixin):
         """Return the container ID by which the task's processes can be found and killed. See `LeaseGuardMixin`."""
         if not self._engine.address.startswith("unix://"):
             raise ExecutorError(
-                "--at-most-one requires killing containers, which this node cannot do on a remote Docker Engine"
+                "--at-most-one requires a local Docker Engine: this node cannot kill a container on a remote engine "
+                "when the task's lease expires"
             )
         found = await self._engine.inspect("container", workload.name)
         return TaskProcessMarkers(str(found["Id"]))
@@ -301,9 +302,10 @@ class DockerExecutor(LeaseGuardMixin):
     async def _check_network_support(self) -> str:
         why = await self._networks.find_unsupported_reason()
         if why != self._logged_network_problem:
-            log.info(
-                "containers can%s attach to cluster networks on this node%s", "not" if why else "", why and f": {why}"
-            )
+            if why:
+                log.info("containers cannot attach to cluster networks on this node: %s", why)
+            else:
+                log.info("containers can attach to cluster networks on this node")
         self._logged_network_problem = why
         return why
 
@@ -348,7 +350,7 @@ class DockerExecutor(LeaseGuardMixin):
         executor.
         """
         await self._nursery_opened.wait()
-        assert self._nursery is not None, "the nursery must be set before the opened event"
+        assert self._nursery is not None, "`_nursery` must be assigned before `_nursery_opened` is set"
         return self._nursery
 
 
@@ -373,11 +375,13 @@ def factory(context: ExecutorContext) -> DockerExecutor:
     Raises `ExecutorUnavailable` if `context.must_answer` is set and the engine does not respond.
     """
     address = get_engine_address(context.env)
-    why = sockets.probe_socket_address(address) if context.must_answer else ""
-    if why:
+    reason = sockets.probe_socket_address(address) if context.must_answer else ""
+    if reason:
         raise ExecutorUnavailable(
-            f"no Docker Engine answers at {address}: {why}; "
-            + suggest_remedy(why, "install and start one (Debian: apt-get install docker.io), or set DOCKER_HOST")
+            f"no Docker Engine is responding at {address}: {reason}; "
+            + suggest_remedy(
+                reason, "install and start Docker (on Debian: `apt-get install docker.io`), or set DOCKER_HOST"
+            )
         )
     directory = f"{context.state_dir}/{KIND}"
     is_here = address.startswith("unix://")  # an engine on another host cannot mount this host's files

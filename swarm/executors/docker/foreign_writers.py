@@ -69,7 +69,7 @@ def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
     """
     name, labels = str((listed.get("Names") or [listed["Id"]])[0]).lstrip("/"), listed.get("Labels") or {}
     if LABEL_SERVICE_NAME in labels:
-        return f"{name} of another cluster", f"swarm svc scale {quote(labels[LABEL_SERVICE_NAME])}=0, in that cluster,"
+        return f"{name} of another cluster", f"swarm svc scale {quote(labels[LABEL_SERVICE_NAME])}=0 # in that cluster"
     if service := labels.get("com.docker.swarm.service.name"):
         is_numbered, known = name.removeprefix(f"{service}.").partition(".")[0].isdecimal(), quote(service)
         return f"{name} of Docker Swarm", f"docker service {f'scale {known}=0' if is_numbered else f'rm {known}'}"
@@ -108,11 +108,11 @@ def _describe_write_conflict(api: APIClient, container: str, service_id: str, cl
     if not any(find_writable_paths(one, {}) for one in foreign):
         return ""
     devices = _list_volume_devices(api)
-    mine = find_writable_paths(inspect(container), devices)
+    writable_paths = find_writable_paths(inspect(container), devices)
     earlier = api.containers(all=True, filters={"label": [f"{LABEL_SERVICE_ID}={service_id}"]})
     ran = [one for one in earlier if one["Id"] != container and one["State"] != CREATED_STATE]
     for other in foreign:
-        shared = mine.keys() & find_writable_paths(other, devices).keys()
+        shared = writable_paths.keys() & find_writable_paths(other, devices).keys()
         if not shared:
             continue
         last = max(
@@ -122,9 +122,10 @@ def _describe_write_conflict(api: APIClient, container: str, service_id: str, cl
         )
         # A container that already ran alongside the service's previous one is tolerated.
         if last is None or not ran_concurrently(inspect(last["Id"]), inspect(other["Id"])):
-            name, stop = describe_foreign_container(other)
+            name, stop_command = describe_foreign_container(other)
             return (
-                f"{name} writes to {mine[min(shared)]}: stop that container (`{stop}`) to let this task start, or set the "
+                f"container {name} writes to {writable_paths[min(shared)]}, which this task also mounts; "
+                f"stop that container (`{stop_command}`) to let this task start, or set the "
                 f"container label {SHARED_DATA_LABEL}=true to allow both containers to write there"
             )
     return ""

@@ -36,8 +36,10 @@ CONCURRENT_PULLS_MAX = 3
 """The maximum number of concurrent pulls. Each one uses a thread and a lot of bandwidth."""
 REGISTRY_TIMEOUT_S = 10
 """Seconds to wait for a registry to resolve an image before treating it as unreachable."""
-LOST_IMAGE_HINT = "if the image was built on a node, no node has it anymore: rebuild it and update the service"
-LOGIN_HINT = "if the registry requires credentials, run `swarm registry login` to provide them to all nodes"
+LOST_IMAGE_HINT = "no node has this image anymore; if it was built on a node, rebuild it and update the service"
+LOGIN_HINT = (
+    "if the registry requires credentials, run `swarm registry login` to make the credentials available to all nodes"
+)
 
 
 class RegistryTimeout(ExecutorError):
@@ -133,8 +135,8 @@ class ImagePuller:
                 hint = f"{LOST_IMAGE_HINT}; {hint}" if hint else LOST_IMAGE_HINT
             if cluster_credentials is not None and is_auth_error(error):
                 hint = (
-                    f"the cluster's login as {cluster_credentials.username} is {cluster_credentials.age}; "
-                    "renew it with `swarm registry login`"
+                    f"the cluster's registry credentials for user {cluster_credentials.username} are {cluster_credentials.age}; "
+                    "renew them with `swarm registry login`"
                 )
             raise ExecutorError(
                 f"image {image} is not on this node and cannot be pulled: {error}" + (f"; {hint}" if hint else "")

@@ -156,18 +156,19 @@ def describe_start_failure(
     """
     if _BY_PROGRAM not in text and _BY_CONTAINER not in text:
         return f"cannot start the container: {_ENDPOINT_ERROR_PREFIX_PATTERN.sub('', text)}"
-    wanted, where = frozenset(map(str, published)), hostname or "this node"
+    wanted, node_name = frozenset(map(str, published)), hostname or "this node"
     # The host port appears first in the engine's message.
-    taken = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
-    if taken is None:
-        return f"a published port is in use on {where} by another {'container' if _BY_CONTAINER in text else 'program'}"
-    for one in listed:
-        if any(each.get("PublicPort") == int(taken) for each in one.get("Ports") or ()):
-            return f"port {taken} is in use on {where} by container {one['Names'][0].lstrip('/')}"
+    busy_port = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
+    if busy_port is None:
+        return f"a published port is in use on {node_name} by another {'container' if _BY_CONTAINER in text else 'program'}"
+    for container in listed:
+        if any(each.get("PublicPort") == int(busy_port) for each in container.get("Ports") or ()):
+            return f"port {busy_port} is in use on {node_name} by container {container['Names'][0].lstrip('/')}"
     if _BY_CONTAINER in text:
-        return f"port {taken} is in use on {where} by another container"
+        return f"port {busy_port} is in use on {node_name} by another container"
     return (
-        f"port {taken} is in use on {where} by another program; run `ss -tulnp sport = :{taken}` there to identify it"
+        f"port {busy_port} is in use on {node_name} by another program; "
+        f"run `ss -tulnp sport = :{busy_port}` on that node to identify the program"
     )
 
 

@@ -56,7 +56,9 @@ async def _remove_container(engine: Engine, container: str) -> None:
                 if not error.is_conflict:  # a conflict means that removal is already in progress
                     raise
         await trio.sleep(REMOVE_RETRY_DELAY_S)
-    raise TemporaryError(f"cannot remove container {container}: the engine reports that its removal is in progress")
+    raise TemporaryError(
+        f"cannot remove container {container}: the engine reports that the container is already being removed"
+    )
 
 
 add_released_names(__name__)

@@ -96,13 +96,15 @@ def describe_option_mismatch(mount: Mount, found: Mapping[str, Any]) -> str:
     If the mount specifies no options, the user may have created the volume manually with options of their own. In that
     case, a mismatch is reported only if the volume has the mount's labels.
     """
-    wanted, present = mount.driver_options, found.get("Options") or {}
+    declared_options, actual_options = mount.driver_options, found.get("Options") or {}
     labels = found.get("Labels") or {}
-    if wanted == present or not (wanted or (mount.labels and mount.labels.items() <= labels.items())):
+    if declared_options == actual_options or not (
+        declared_options or (mount.labels and mount.labels.items() <= labels.items())
+    ):
         return ""
     return (
-        f"volume {mount.source} exists on this node with {_format_volume_options(present)}, but the service specifies "
-        f"{_format_volume_options(wanted)}: use another name, or remove the volume and its data with `docker volume rm "
+        f"volume {mount.source} exists on this node with {_format_volume_options(actual_options)}, but the service specifies "
+        f"{_format_volume_options(declared_options)}: use another name, or remove the volume and its data with `docker volume rm "
         f"{mount.source}`"
     )
 

@@ -264,7 +264,9 @@ class ProcessController:
                     await trio.lowlevel.checkpoint()
                     return self._disk_state.read_record()
                 await trio.sleep(backoff.next_delay_s())
-        raise TemporaryError(f"the command was not executed within {START_TIMEOUT_S:g} s: is the host overloaded?")
+        raise TemporaryError(
+            f"the task's command did not start within {START_TIMEOUT_S:g} s; the host may be overloaded"
+        )
 
     def _format_exec_error(self, reason: str) -> str:
         return f"cannot execute {self._spec.command[0]!r}: {reason}"
@@ -286,11 +288,13 @@ def _build_shim_parameters(
 def _describe_unenforced_limits(unenforced: Sequence[str]) -> str:
     notes: list[str] = []
     for text in unenforced:
-        controller, _, why = text.partition(": ")
+        controller, _, reason = text.partition(": ")
         if controller == "memory":
-            notes.append(f"the node checks the memory limit only once a second: {why}")
+            notes.append(
+                f"the kernel does not enforce the memory limit, so the node checks memory usage once per second: {reason}"
+            )
         else:
-            notes.append(f"the {controller} limit is not enforced: {why}")
+            notes.append(f"the {controller} limit is not enforced: {reason}")
     return "; ".join(notes)
 
 

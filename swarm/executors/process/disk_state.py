@@ -207,12 +207,8 @@ def _describe_killed_leftovers(count: int) -> str:
     """Return a message about the `count` leftover processes that were killed when the task exited. It explains why a
     program that daemonizes appears to exit immediately.
     """
-    what = (
-        "a process that the command left in the background was"
-        if count == 1
-        else f"{count} processes that the command left in the background were"
-    )
-    return f"{what} killed: run the program in the foreground"
+    leftovers = "1 background process" if count == 1 else f"{count} background processes"
+    return f"killed {leftovers} that outlived the task's command; run the program in the foreground"
 
 
 add_released_names(__name__)

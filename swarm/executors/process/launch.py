@@ -181,11 +181,11 @@ def _resolve_account(user: str) -> accounts.Account | None:
         raise ExecutorError(str(error)) from None
     if accounts.can_switch_user():
         return account
-    own = accounts.get_current_account()
-    if (account.user_id, account.group_id) == (own.user_id, own.group_id):
+    node_account = accounts.get_current_account()
+    if (account.user_id, account.group_id) == (node_account.user_id, node_account.group_id):
         return None
     raise ExecutorError(
-        f"this node runs as {own.name or own.user_id} and is not permitted to start a task as {user}; run the "
+        f"this node runs as {node_account.name or node_account.user_id} and is not permitted to start a task as {user}; run the "
         "node as root, or omit the user"
     )
 

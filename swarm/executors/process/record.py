@@ -77,7 +77,7 @@ class TaskRecord:
         if self.exit_code is not None:
             return Exit(self.exit_code, self.failure or describe_exit(self.exit_code))
         if not self.was_started:
-            return Exit(None, "it was never started, or its record on this node was lost")
+            return Exit(None, "the task was never started, or its record on this node was lost")
         if self.boot != boot:
             return Exit(None, "the host was restarted")
         return Exit(None, "the task's supervising shell was killed, so the exit code is not known")

@@ -60,14 +60,14 @@ class TaskProcesses:
         """
         backoff, first = Backoff(0.001, KILL_ROUND_DELAY_MAX_S), 0
         for _ in range(KILL_ROUNDS_MAX):
-            found = await self.find()
-            if not found:
+            remaining = await self.find()
+            if not remaining:
                 return first
-            self._send_sigkill(found)
-            first = first or len(found)
+            self._send_sigkill(remaining)
+            first = first or len(remaining)
             await trio.sleep(backoff.next_delay_s())
         raise TemporaryError(
-            f"{len(found)} processes of the task are still running after SIGKILL: {_format_pids(found)}"
+            f"{len(remaining)} processes of the task are still running after SIGKILL: {_format_pids(remaining)}"
         )
 
     def _find_shell_session(self) -> int | None:

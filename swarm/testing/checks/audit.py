@@ -32,9 +32,9 @@ def check_audit_records(view: StoreView, groups: Sequence[Transaction], requeste
             yield f"a transaction must have at most one audit record, but has {len(records)}: {records}"
         if not changes and any(record.result is AuditResult.OK for record in records):
             yield f"the audit record of a successful change must be in the same transaction as the change: {records}"
-        by_operator = next((change for change in changes if _is_operator_change(view, change, requested)), None)
-        if by_operator is not None and not records and not view.audit.older_managers:
-            yield f"an operator's change has no audit record: {by_operator!r:.300}"
+        operator_change = next((change for change in changes if _is_operator_change(view, change, requested)), None)
+        if operator_change is not None and not records and not view.audit.older_managers:
+            yield f"an operator's change has no audit record: {operator_change!r:.300}"
 
 
 def _is_operator_change(view: StoreView, change: Change, requested_names: Container[str]) -> bool:

@@ -154,14 +154,16 @@ class Checkers:
         if not under_way and not before:
             return
         # Staleness is recorded when a proposal is first seen: one whose term ends later may still be committed.
-        proposed = {one: before.get(one, one.term is not None and one.term < term) for one in under_way}
+        proposed = {
+            proposal: before.get(proposal, proposal.term is not None and proposal.term < term) for proposal in under_way
+        }
         self._proposed[host] = proposed
-        if any(one.later.value is not None for one in proposed):
+        if any(proposal.later.value is not None for proposal in proposed):
             self.fail(f"{host} replied to a proposal before it was committed")
-        for one, came_late in before.items():
-            if came_late and one not in proposed and one.later.value is not None:
+        for proposal, came_late in before.items():
+            if came_late and proposal not in proposed and proposal.later.value is not None:
                 self.fail(
-                    f"{host} committed a proposal for term {one.term} that was submitted after that term had ended"
+                    f"{host} committed a proposal for term {proposal.term} that was submitted after that term had ended"
                 )
 
     def check_store_turn(self, host: str, message: Any, view: Any) -> None:
@@ -207,9 +209,8 @@ class Checkers:
 
     def _check_failed_not_committed(self, proposal_number: bytes) -> None:
         if proposal_number in self._void and proposal_number in self._numbers:
-            self.fail(
-                f"{self._void[proposal_number]} reported a proposal as definitely failed, but the proposal was committed"
-            )
+            host = self._void[proposal_number]
+            self.fail(f"{host} reported a proposal as definitely failed, but the proposal was committed")
 
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         self._numbers.add(data[:ENTRY_ID_BYTES])
@@ -301,11 +302,11 @@ class Checkers:
     def _check_capacity(self, task: Task) -> None:
         """Check that a task's node has enough capacity for all tasks assigned to it."""
         node = self.store.node(task.node_id)
-        over = "the node no longer exists" if node is None else describe_overcommit(self.store, node)
+        reason = "the node no longer exists" if node is None else describe_overcommit(self.store, node)
         if exceeds_max_replicas(self.store, task):
-            over = "the service's limit of replicas per node is exceeded"
-        if over:
-            self.fail(f"task {task.id} was placed on node {task.node_id}, which lacks the capacity for it: {over}")
+            reason = "the service's limit of replicas per node is exceeded"
+        if reason:
+            self.fail(f"task {task.id} was placed on node {task.node_id}, which lacks capacity for the task: {reason}")
 
     def check_task_start(self, machine: SimulatedMachine, task: SimulatedTask) -> None:
         """Check a task that is starting on a simulated host."""
@@ -326,15 +327,17 @@ class Checkers:
         service = self.store.service(task.service_id)
         if service is None or not isinstance(service.spec.mode, ReplicatedJob):
             return
-        most = service.spec.mode.max_concurrent
+        max_concurrent = service.spec.mode.max_concurrent
         run = [one for one in self.store.tasks_of_service(service.id) if one.job_iteration == task.job_iteration]
         if any(one.slot == task.slot and one.status.state is TaskState.COMPLETE for one in run):
             self.fail(
-                f"task {task.id} would rerun slot {task.slot} of job {service.spec.name}, which has already completed"
+                f"task {task.id} would rerun slot {task.slot} of job {service.spec.name}, but that slot has already completed"
             )
-        busy = [one.id for one in run if one.desired is TaskState.COMPLETE and self._is_task_active(one)]
-        if len(busy) > most:
-            self.fail(f"job {service.spec.name} has {len(busy)} concurrent tasks, but the limit is {most}")
+        active_tasks = [one.id for one in run if one.desired is TaskState.COMPLETE and self._is_task_active(one)]
+        if len(active_tasks) > max_concurrent:
+            self.fail(
+                f"job {service.spec.name} has {len(active_tasks)} concurrent tasks, but the limit is {max_concurrent}"
+            )
 
     def _is_task_active(self, task: Task) -> bool:
         """Return True if the task is assigned and has not finished, and its node is able to report on it."""
@@ -368,15 +371,15 @@ class Checkers:
             for one in then.values()
             if isinstance(one, Node) and Role.MANAGER in (one.role, one.spec.desired_role)
         }
-        now = _index_by_key(self.store.dump())
+        restored = _index_by_key(self.store.dump())
         for key, one in then.items():
-            if isinstance(one, AuditPage) and isinstance(page := now.get(key), AuditPage):
-                now[key] = evolve(one, records=page.records[: len(one.records)])  # the restore may add records
+            if isinstance(one, AuditPage) and isinstance(page := restored.get(key), AuditPage):
+                restored[key] = evolve(one, records=page.records[: len(one.records)])  # the restore may add records
             if isinstance(one, Cluster) or (isinstance(one, Task) and one.node_id in managers):
                 continue
-            wanted = None if one.id in managers else one
-            if _strip_reset_fields(now.get(key)) != _strip_reset_fields(wanted):
-                self.fail(f"after the restore, {key} differs: got {now.get(key)!r}, expected {wanted!r}")
+            expected = None if one.id in managers else one
+            if _strip_reset_fields(restored.get(key)) != _strip_reset_fields(expected):
+                self.fail(f"after the restore, {key} differs: got {restored.get(key)!r}, expected {expected!r}")
         for node in self.store.nodes():
             self.senders.record_event(Event(Kind.NODE, None, node))
         self._entries.clear()

@@ -40,21 +40,21 @@ class CommitRules:
         if state.read_rounds and state.read_rounds[-1].commit < committed:
             return (
                 f"allows reads at index {state.read_rounds[-1].commit}, but index {committed} was committed "
-                "before its term"
+                "before this leader's term began"
             )
         if before is None or before[0] != term or before[1] == log.commit:
             return ""
-        its_term = log.term_at(log.commit)
-        if its_term is None:
+        entry_term = log.term_at(log.commit)
+        if entry_term is None:
             return ""  # compacted in the same turn
         # A leader may commit entries of earlier terms only indirectly, by committing one of its own term.
-        if its_term != term:
-            return f"directly committed entry {log.commit} from the earlier term {its_term} while leading term {term}"
+        if entry_term != term:
+            return f"directly committed entry {log.commit} from the earlier term {entry_term} while leading term {term}"
         # The membership may have changed in this turn, so a majority of the old or the new one is enough.
         if not any(
             _is_persisted_on_majority(membership, disks, log.commit, term) for membership in (log.membership, before[2])
         ):
-            return f"committed entry {log.commit} before a majority of voters had persisted it"
+            return f"committed entry {log.commit} before a majority of voters had persisted the entry"
         return ""
 
 

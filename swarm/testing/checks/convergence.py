@@ -81,7 +81,7 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
     tasks = [task for task in store.tasks_of_service(service.id) if task.is_live]
     under_way = [task for task in tasks if task.status.state < TaskState.COMPLETE]
     waiting = [task for task in under_way if _has_reason_to_wait(store, task, excuses)]
-    places = {
+    eligible_nodes = {
         node.id
         for node in store.nodes()
         if node.spec.availability is not Availability.DRAIN
@@ -89,29 +89,31 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
     }
     paused = {node.id for node in store.nodes() if node.spec.availability is Availability.PAUSE}
     unplaced = {task.slot for task in waiting}
-    astray = [task.id for task in under_way if task.node_id not in places and task.slot not in unplaced]
-    if astray:
-        return f"tasks {astray} violate the placement constraints, or are unassigned without a valid reason"
+    misplaced = [task.id for task in under_way if task.node_id not in eligible_nodes and task.slot not in unplaced]
+    if misplaced:
+        return f"tasks {misplaced} violate the placement constraints, or are unassigned without a valid reason"
     if isinstance(service.spec.mode, ReplicatedJob | GlobalJob):
-        return _find_job_problem(store, service, waiting, len(under_way), places - paused)
-    up = [task for task in tasks if task.status.state is TaskState.RUNNING]
-    text = f"{len(up)} tasks running, {len(waiting)} waiting for capacity, {len(tasks)} live"
+        return _find_job_problem(store, service, waiting, len(under_way), eligible_nodes - paused)
+    running = [task for task in tasks if task.status.state is TaskState.RUNNING]
+    summary = f"{len(running)} tasks running, {len(waiting)} waiting for capacity, {len(tasks)} live"
     if isinstance(service.spec.mode, Replicated):
         slots = {task.slot for task in tasks}
         if len(slots) != service.spec.mode.replicas:
-            return f"{text} in {len(slots)} slots; expected {service.spec.mode.replicas} slots"
-    elif (on := {task.node_id for task in tasks} - paused) != places - paused:
-        return f"{text} on nodes {sorted(on)}; expected nodes {sorted(places - paused)}"
-    if len(up) + len(waiting) != len(tasks):
-        return text
+            return f"{summary} in {len(slots)} slots; expected {service.spec.mode.replicas} slots"
+    elif (actual_nodes := {task.node_id for task in tasks} - paused) != eligible_nodes - paused:
+        return f"{summary} on nodes {sorted(actual_nodes)}; expected nodes {sorted(eligible_nodes - paused)}"
+    if len(running) + len(waiting) != len(tasks):
+        return summary
     if waiting:
         return ""  # An update cannot continue without capacity for its next step.
-    if len(up) != len({(task.slot, task.node_id if isinstance(service.spec.mode, Global) else "") for task in up}):
-        return f"{text}; some tasks share a slot"
-    replaceable = [task for task in up if isinstance(service.spec.mode, Replicated) or task.node_id not in paused]
-    old = [task.id for task in replaceable if _get_task_spec(store, task) != service.spec.task]
-    if old and (service.update_status is None or service.update_status.state.name in ("UPDATING", "COMPLETED")):
-        return f"{len(old)} tasks still run an older revision"
+    if len(running) != len(
+        {(task.slot, task.node_id if isinstance(service.spec.mode, Global) else "") for task in running}
+    ):
+        return f"{summary}; some tasks share a slot"
+    replaceable = [task for task in running if isinstance(service.spec.mode, Replicated) or task.node_id not in paused]
+    outdated = [task.id for task in replaceable if _get_task_spec(store, task) != service.spec.task]
+    if outdated and (service.update_status is None or service.update_status.state.name in ("UPDATING", "COMPLETED")):
+        return f"{len(outdated)} tasks still run an older revision"
     return ""
 
 
@@ -129,8 +131,8 @@ def _find_job_problem(
         done, total = len({task.slot for task in completed}), service.spec.mode.total_completions
         if active_count != len(waiting) or (done != total and not waiting):
             return (
-                f"{done} of {total} tasks completed, {active_count} active, of which {len(waiting)} are waiting for "
-                "capacity"
+                f"the job has completed {done} of {total} tasks; {active_count} tasks are active, of which "
+                f"{len(waiting)} are waiting for capacity"
             )
         return ""
     if service.job_iteration not in service.active_iterations:  # nodes that join later wait for the next scheduled run

@@ -122,10 +122,10 @@ class FileRules:
 
     def find_file_mismatch(self, task_id: TaskId, found: ExpectedFiles) -> str:
         """Describe how the files that a task found differ from the expected ones, or return "" if they match."""
-        due = self._due.get(task_id, {})
-        if found.keys() != due.keys():
-            return f"task {task_id} received the files {sorted(found)}, expected {sorted(due)}"
-        wrong = sorted(place for place, data in due.items() if data != found[place])
+        expected = self._due.get(task_id, {})
+        if found.keys() != expected.keys():
+            return f"task {task_id} received the files {sorted(found)}, expected {sorted(expected)}"
+        wrong = sorted(place for place, data in expected.items() if data != found[place])
         return f"task {task_id} received the wrong content in the files {wrong}" if wrong else ""
 
     # --- at the end, and after a restore -----------------------------------------------------------------------------

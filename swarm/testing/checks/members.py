@@ -28,25 +28,26 @@ class MembershipRules:
     def find_violation(self, run: str, core: Any) -> str:
         """Return the violation found after a member's turn, or "" if there is none."""
         log = core._state.log
-        newest, before = log.membership_index, self._newest.get(run)
-        self._newest[run] = newest
-        if log.snapshot.index < newest <= log.commit:
-            self._committed.setdefault(newest, log.membership)
+        newest_index, previous_index = log.membership_index, self._newest.get(run)
+        self._newest[run] = newest_index
+        if log.snapshot.index < newest_index <= log.commit:
+            self._committed.setdefault(newest_index, log.membership)
         if self._snapshots.get(run) != log.snapshot.index:
             self._snapshots[run] = log.snapshot.index
             if log.snapshot.membership != self._get_membership_at(log.snapshot.index, log.snapshot.membership):
                 return (
-                    f"has a snapshot at index {log.snapshot.index} whose membership differs from the one committed "
+                    f"has a snapshot at index {log.snapshot.index} whose membership differs from the membership committed "
                     "at that index"
                 )
-        if before is None or newest <= before or not core.is_leader:
+        if previous_index is None or newest_index <= previous_index or not core.is_leader:
             return ""
-        if before > log.commit:
+        if previous_index > log.commit:
             return (
-                f"changed the membership at index {newest} before the previous change at index {before} was committed"
+                f"changed the membership at index {newest_index} before the previous change at index "
+                f"{previous_index} was committed"
             )
         if log.term_at(log.commit) != core.term:
-            return f"changed the membership at index {newest} before committing any entry in term {core.term}"
+            return f"changed the membership at index {newest_index} before committing any entry in term {core.term}"
         return ""
 
     def _get_membership_at(self, index: int, default: Any) -> Any:

@@ -27,14 +27,14 @@ from swarm.testing.executor import SimulatedMachine, SimulatedTask
 def find_attachment_problem(store: Store, machine: SimulatedMachine, task: SimulatedTask) -> str:
     """Return why a starting task is not attached to the right networks, or "" if it is."""
     workload = task.workload
-    for use, place in zip(workload.spec.task.networks, workload.networks, strict=False):
+    for use, node_network in zip(workload.spec.task.networks, workload.networks, strict=False):
         network, node = store.networks.get_by_name(use.name), store.node(workload.node_id)
-        if network is not None and node is not None and place != compute_node_network(network, node.number):
+        if network is not None and node is not None and node_network != compute_node_network(network, node.number):
             return (
-                f"task {workload.task_id} started with {place} on network {use.name}, which does not match node "
-                f"number {node.number}"
+                f"task {workload.task_id} started with the configuration {node_network} on network {use.name}, "
+                f"which does not match node number {node.number}"
             )
-    numbers = [place.number for place in workload.networks]
+    numbers = [node_network.number for node_network in workload.networks]
     if len(numbers) != len(workload.spec.task.networks) or not machine.bridges.by_number.keys() >= set(numbers):
         return (
             f"task {workload.task_id} started without one of its networks: the host has the bridges "
@@ -120,9 +120,9 @@ def _find_misrouted_vip(store: Store, network: Network, bridge: SimulatedBridge,
         for service, virtual in _get_virtual_ips(store, network).items()
         for address in virtual
     }
-    wanted = {address: found for address, found in tasks.items() if found}
-    present = {address: found for address, found in bridge.services.items() if found}
-    return "" if present == wanted else f"the virtual IPs route to {present}, expected {wanted}"
+    expected = {address: found for address, found in tasks.items() if found}
+    actual = {address: found for address, found in bridge.services.items() if found}
+    return "" if actual == expected else f"the virtual IPs route to {actual}, expected {expected}"
 
 
 def _get_virtual_ips(store: Store, network: Network) -> dict[str, tuple[str, ...]]:

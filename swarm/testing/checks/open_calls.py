@@ -27,9 +27,9 @@ def find_leaked_call(links: Iterable[tuple[str, Link]]) -> str:
     for pair in ends.values():
         for (host, serving), (peer, asking) in zip(pair, reversed(pair), strict=True):
             wanted = {number for number, call in asking._outgoing.items() if call.state is not MuxState.CANCELLED}
-            left = serving._incoming.keys() - wanted
-            if left and serving is not asking:
-                return f"{host} is still serving {len(left)} calls that {peer} has canceled"
+            canceled_calls = serving._incoming.keys() - wanted
+            if canceled_calls and serving is not asking:
+                return f"{host} is still serving {len(canceled_calls)} calls that {peer} has canceled"
     return ""
 
 

@@ -37,9 +37,12 @@ def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) 
         if plane.place is None or plane.place.me != node.number:
             return f"node {node_id} has node number {node.number}, but its routing mesh is configured as {plane.place}"
         for port, tasks in behind.items():
-            wanted, found = _count_expected_targets(store, node.number, port, tasks), _count_actual_targets(plane, port)
-            if found != wanted:
-                return f"port {port} on node {node_id} routes to {dict(found)}, expected {dict(wanted)}"
+            expected, actual = (
+                _count_expected_targets(store, node.number, port, tasks),
+                _count_actual_targets(plane, port),
+            )
+            if actual != expected:
+                return f"port {port} on node {node_id} routes to {dict(actual)}, expected {dict(expected)}"
     return ""
 
 

@@ -72,8 +72,10 @@ class RaftRules:
             # Delayed votes can elect a leader for a past term. It may lack entries of later terms.
             committed = max((index for term, index in self._committed.items() if term < core.term), default=0)
             if state.log.last_index < committed:
-                text = f"leads term {core.term} with a log that ends at index {state.log.last_index}"
-                yield f"{host} {text}, but index {committed} was committed in an earlier term"
+                yield (
+                    f"{host} leads term {core.term} with a log that ends at index {state.log.last_index}, "
+                    f"but index {committed} was committed in an earlier term"
+                )
         earlier = 0
         if core.is_leader and state.read_rounds:
             earlier = max((index for term, index in self._committed.items() if term < core.term), default=0)
@@ -110,8 +112,10 @@ class RaftRules:
         disk, term, index = self._acknowledged.get(state.id, (None, 0, 0))
         committed = max((known for led, known in self._committed.items() if led <= term), default=0)
         if disk is machine.log and state.log.last_index < min(index, committed) and not state.is_recovering:
-            text = f"{machine.name} restarted with a log that ends at index {state.log.last_index}"
-            yield f"{text}, but it had acknowledged index {index}, and index {committed} was committed"
+            yield (
+                f"{machine.name} restarted with a log that ends at index {state.log.last_index}, "
+                f"but it had acknowledged index {index}, and index {committed} was committed"
+            )
 
     def messages(self, payload: Iterable[bytes], to: int) -> Iterator[str]:
         """Yield the violations in the votes and acknowledgments that a member sends to member `to`.
@@ -131,9 +135,9 @@ class RaftRules:
             if isinstance(message, VoteReply):
                 if not message.granted:
                     continue
-                known = self._votes.setdefault((message.sender, message.term), to)
-                if known != to:
-                    yield f"{machine.name} voted for both {known:x} and {to:x} in term {message.term}"
+                first_vote = self._votes.setdefault((message.sender, message.term), to)
+                if first_vote != to:
+                    yield f"{machine.name} voted for both {first_vote:x} and {to:x} in term {message.term}"
                 if disk.hard_state.term < message.term or (
                     disk.hard_state.term == message.term and disk.hard_state.vote != to
                 ):

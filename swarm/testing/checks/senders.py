@@ -60,30 +60,34 @@ class SenderRules:
         """
         if caller.is_local_actor:
             return ""
-        name = type(message).__name__
+        message_type = type(message).__name__
         declared = find_declaration_by_class(type(message))
         if declared is None:
-            return f"{name} from {caller} is not declared as a wire message"
+            return f"{message_type} from {caller} is not declared as a wire message"
         if caller.role == PeerRole.PERSON.value:
             is_known = caller.node_id in self.people and caller.cluster_id == cluster_id
             may_ask = PeerRole.PERSON in declared.roles or (
                 PeerRole.LOCAL in declared.roles and declared.at is not At.NODE
             )
-            return "" if is_known and may_ask else f"{name} from {caller} was sent by an unknown or unauthorized user"
+            return (
+                ""
+                if is_known and may_ask
+                else f"{message_type} from {caller} was sent by an unknown or unauthorized user"
+            )
         if caller.role not in _get_role_values(declared.roles):
-            return f"{name} from {caller} may not be sent by this role"
+            return f"{message_type} from {caller} is not allowed for the caller's role"
         if caller.role in _ROLES_WITHOUT_CERTIFICATE or not cluster_id:
             return ""
         if caller.cluster_id != cluster_id:
-            return f"{name} from {caller} came from another cluster"
+            return f"{message_type} from {caller} came from another cluster"
         if caller.node_id not in self.hosts:
-            return f"{name} from {caller} came from a node that never joined the cluster"
+            return f"{message_type} from {caller} came from a node that never joined the cluster"
         if caller.role == PeerRole.MANAGER.value and caller.node_id not in self.managers:
-            return f"{name} from {caller} was accepted with the manager role, but that node was never a manager"
+            return f"{message_type} from {caller} was accepted with the manager role, but that node was never a manager"
         host = caller.address.rpartition(":")[0]
-        known = self.hosts[caller.node_id]
-        if host and known and host != known:
-            return f"{name} from {caller} came from host {host}, but that node runs on host {known}"
+        expected_host = self.hosts[caller.node_id]
+        if host and expected_host and host != expected_host:
+            return f"{message_type} from {caller} came from host {host}, but the caller's node runs on host {expected_host}"
         return ""
 
 

@@ -48,8 +48,8 @@ class TunnelChecker:
                 shaken_at = self._wire.shaken_at.get(keys)
                 if shaken_at is None or trio.current_time() - shaken_at > HANDSHAKE_AGE_MAX_S - HANDSHAKE_MARGIN_S:
                     continue
-                if why := machine.explain_rejection(address):
-                    return f"overlay frames from {machine.host} to {address} are dropped: {why}"
+                if reason := machine.explain_rejection(address):
+                    return f"overlay frames from {machine.host} to {address} are dropped: {reason}"
         return ""
 
 
@@ -59,8 +59,8 @@ def find_encryption_problem(store: Store, tunnels: Collection[MemoryTunnels]) ->
     """
     inside = {address for node in store.nodes() for address in list_tunnel_addresses(node.number)}
     for machine in tunnels:
-        if plain := sorted(machine.get_destinations() - inside):
-            return f"{machine.host} sends to {', '.join(plain)} without encryption"
+        if unencrypted_addresses := sorted(machine.get_destinations() - inside):
+            return f"{machine.host} sends overlay traffic to {', '.join(unencrypted_addresses)} without encryption"
         if len(machine.devices) > 1:
             return f"{machine.host} still has two tunnel keys"
     return ""

@@ -50,11 +50,11 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         and node.spec.availability is Availability.ACTIVE
         and node.status.since < newest - NODE_RETURN_LAG_S
     }
-    under_way = sum(task.node_id in ready and task.id not in once_paused for task in steps)
-    if not 0 < config.parallelism < under_way:
+    in_progress = sum(task.node_id in ready and task.id not in once_paused for task in steps)
+    if not 0 < config.parallelism < in_progress:
         return ""
     return (
-        f"an update of service {service.spec.name} is replacing {under_way} tasks at a time, but its parallelism "
+        f"an update of service {service.spec.name} is replacing {in_progress} tasks at a time, but its parallelism "
         f"is {config.parallelism}"
     )
 

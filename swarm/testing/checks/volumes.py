@@ -224,10 +224,10 @@ class VolumeRules:
 
     def start(self, task: SimulatedTask, disk: VolumeDisk, name: str, tree: SimDirectory) -> None:
         """Check a task that is starting on `tree`, and simulate its first write."""
-        history, work = self.get_history(name), task.workload
-        mount = self._find_mount(work.spec, work.slot, name)
+        history, workload = self.get_history(name), task.workload
+        mount = self._find_mount(workload.spec, workload.slot, name)
         if EXTERNAL_VOLUME_OPTION in mount.options and not self._has_primary_node_since(
-            name, self._placed_at.get(work.task_id, -inf)
+            name, self._placed_at.get(workload.task_id, -inf)
         ):
             return  # The cluster does not manage an external volume whose location it does not know.
         others = [writer for writer in self.list_writers() if writer.volume == name]
@@ -235,17 +235,24 @@ class VolumeRules:
             if other.tree is not tree:
                 # The other task could write at any time. Write now, so that a fork between two ticks is detected.
                 self.write(other)
-            theirs = other.task.workload
+            other_workload = other.task.workload
             # A task that started before the flag was set has no lease, so it keeps running on a lost node.
-            is_exclusive = work.spec.at_most_one and (theirs.spec.at_most_one or other.disk is disk)
+            is_exclusive = workload.spec.at_most_one and (other_workload.spec.at_most_one or other.disk is disk)
             # A restored backup does not know later tasks, and only the node that runs one can wait for it to stop.
-            if history.restore is not None and other.disk is not disk and self._store.task(theirs.task_id) is None:
+            if (
+                history.restore is not None
+                and other.disk is not disk
+                and self._store.task(other_workload.task_id) is None
+            ):
                 continue
-            if is_exclusive and (theirs.service_id, theirs.slot) == (work.service_id, work.slot):
+            if is_exclusive and (other_workload.service_id, other_workload.slot) == (
+                workload.service_id,
+                workload.slot,
+            ):
                 self._checkers.fail(
-                    f"tasks {work.name} and {theirs.name} both write to volume {name} despite --at-most-one"
+                    f"tasks {workload.name} and {other_workload.name} both write to volume {name} despite --at-most-one"
                 )
-        placed_at = self._placed_at.get(work.task_id, -inf)
+        placed_at = self._placed_at.get(workload.task_id, -inf)
         is_scaled = SLOT_PLACEHOLDER not in mount.source and any(
             self._scaled_until.get(id, -inf) >= placed_at - DECISION_DELAY_MAX_S for id in history.services
         )
@@ -254,7 +261,7 @@ class VolumeRules:
         )
         if branch is None:
             self._checkers.fail(
-                f"task {work.name} started on {disk.host} with {self._describe_writes(history, tree.writes)}"
+                f"task {workload.name} started on {disk.host} with {self._describe_writes(history, tree.writes)}"
             )
             return
         for permit in history.permits:
@@ -300,9 +307,9 @@ class VolumeRules:
             is_automatic = all(permit.loss is DataLossCause.AUTOMATIC for permit in permits)
             for other in running if is_automatic else ():
                 if other.branch in history.branches and not other.branch.is_secondary:
-                    who = other.task.workload.name
+                    task_name = other.task.workload.name
                     self._checkers.fail(
-                        f"volume {history.name} failed over automatically while task {who} was still writing to it"
+                        f"volume {history.name} failed over automatically while task {task_name} was still writing to it"
                     )
             self._checkers.probe(f"loss by {permits[-1].loss}")
         elif exception := self._find_restore_exception(history):
@@ -341,7 +348,7 @@ class VolumeRules:
         if restore is None:
             return ""
         if not restore.is_known:
-            return "the backup does not know the volume"
+            return "the volume is not in the backup"
         newest = [branch.writes for branch in history.branches if not branch.is_secondary]
         for node in self._store.nodes():
             disk = self.disk_of(node.id)
@@ -349,7 +356,11 @@ class VolumeRules:
             has_newest = tree is not None and tree.writes in newest
             if has_newest and (node.id in restore.holders or self._absent_at.get(node.id, -inf) < restore.at):
                 return ""
-        return "the newer data is on an absent node that the backup does not name" if restore.has_switched else ""
+        return (
+            "the newer data is on an unavailable node that the backup does not list as holding the volume"
+            if restore.has_switched
+            else ""
+        )
 
     def _describe_writes(self, history: VolumeHistory, writes: Writes) -> str:
         branch = next((one for one in history.branches if not one.is_secondary), WriteBranch(NO_WRITES, 0))
@@ -576,7 +587,7 @@ class VolumeRules:
         if history.emptied:
             return "the volume's data was destroyed"
         if any(history.is_held_by(disk) for disk in self.disks if disk not in present):
-            return "the volume's disk is not in the cluster"
+            return "the disk that holds the volume belongs to no node of the cluster"
         if any(permit.disk is not None and not permit.is_used for permit in history.permits):
             return "the directory that an operator chose may no longer be usable"
         if history.may_conflict:
@@ -587,7 +598,7 @@ class VolumeRules:
         if not history.branches:
             volume = self._store.volumes.get_by_name(name)
             if volume is not None and any(self._store.node(id) is None for id in volume.nodes):
-                return "the volume's node no longer exists, and may have written to the volume"
+                return "a node that may have written to the volume no longer exists"
         return ""
 
     def find_neglected(self) -> set[str]:

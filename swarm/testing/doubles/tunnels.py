@@ -132,12 +132,12 @@ class MemoryTunnels:
             return "no WireGuard device routes to the address"
         far = self.wire.find_device(target)
         if far is None:
-            return "the receiver no longer has the key"
+            return "the receiver no longer has the WireGuard key that the sender encrypts to"
         peer, source = far.machine.devices[far.device].peers.get(mine), self.ways[address].source
         if peer is None:
             return "the receiver does not know the sender's key"
         if source not in peer.addresses:
-            return f"the sender's key may not send from {source}"
+            return f"source address {source} is not among the allowed IPs of the sender's key"
         return "" if source in far.machine.ways else f"the receiver has no route to {source}"
 
     def _count_received_frames(self) -> None:

@@ -40,4 +40,4 @@ class _RejectingCallHandler:
     """A call handler that rejects every call."""
 
     def handle(self, incoming: IncomingCall) -> None:
-        incoming.fail(SwarmError(ErrorCode.DENIED, "operators do not accept calls"))
+        incoming.fail(SwarmError(ErrorCode.DENIED, "a simulated operator client does not accept incoming calls"))

@@ -103,12 +103,12 @@ def test_writer_that_ran_alongside_previous_task_is_tolerated(
             "docker compose -p 'x; reboot' stop '$(id)'",
         ),
         ("x", {"com.docker.swarm.service.name": "x; reboot"}, "docker service rm 'x; reboot'"),
-        ("x", {"swarm.service.name": "x; reboot"}, "swarm svc scale 'x; reboot'=0, in that cluster,"),
+        ("x", {"swarm.service.name": "x; reboot"}, "swarm svc scale 'x; reboot'=0 # in that cluster"),
         ("kv", {}, "docker stop kv"),
         (
             "kv.1.x",
             {"com.docker.swarm.service.name": "kv", "swarm.service.name": "kv"},
-            "swarm svc scale kv=0, in that cluster,",
+            "swarm svc scale kv=0 # in that cluster",
         ),
     ],
 )

@@ -66,13 +66,13 @@ def test_health_output_comes_from_probe_that_made_container_unhealthy() -> None:
         (
             "driver failed programming external connectivity on endpoint web.1.x (2b4115e1): Error starting userland proxy: "
             "listen tcp4 0.0.0.0:8088: bind: address already in use",
-            "port 8088 is in use on m2 by another program; run `ss -tulnp sport = :8088` there to identify it",
+            "port 8088 is in use on m2 by another program; run `ss -tulnp sport = :8088` on that node to identify the program",
         ),
         ("Bind for 0.0.0.0:8088 failed: port is already allocated", "port 8088 is in use on m2 by another container"),
         (
             "failed to set up container networking: driver failed programming external connectivity on endpoint a (ab): "
             "failed to bind host port for 0.0.0.0:8088:172.17.0.2:80/tcp: address already in use",
-            "port 8088 is in use on m2 by another program; run `ss -tulnp sport = :8088` there to identify it",
+            "port 8088 is in use on m2 by another program; run `ss -tulnp sport = :8088` on that node to identify the program",
         ),
         (
             "listen tcp4 0.0.0.0:80880: bind: address already in use",

@@ -228,7 +228,7 @@ async def test_memory_limit_without_cgroups_counts_actual_usage(groupless: Proce
             thrifty,
             running,
         ):
-            assert "the node checks the memory limit only once a second" in running.note
+            assert "the node checks memory usage once per second" in running.note
             assert "cpu limit is not enforced" in running.note
             async with started_controller(groupless, task(sys.executable, "-c", SPREAD % 0, limits=limits)) as (
                 greedy,

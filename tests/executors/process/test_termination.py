@@ -89,7 +89,7 @@ async def test_daemonizing_program_gets_hint_to_run_in_foreground(
     """Such a task is restarted every few seconds, and nothing else explains why."""
     async with started_controller(executor, shell("setsid sleep 1000 & exit 0")) as (controller, _):
         exit = await controller.wait()
-    text = "a process that the command left in the background was killed: run the program in the foreground"
+    text = "killed 1 background process that outlived the task's command; run the program in the foreground"
     assert (exit.code, exit.detail) == (0, text)
     done = mark_exited(TaskStatus(TaskState.RUNNING), exit.code, exit.detail, Instant(1.0))
     assert (done.state, done.error) == (TaskState.COMPLETE, text)

@@ -124,8 +124,8 @@ def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeI
     if is_same and labels.get(LABEL_NODE_ID) != node_id:
         return NetworkMatch.GOOD
     raise TemporaryError(
-        f"network {place.name} is waiting for containers of a previous network to leave {found['Name']}: "
-        + ", ".join(sorted(each["Name"] for each in found["Containers"].values()))
+        f"network {place.name} is waiting for containers of a previous network to disconnect from the Docker "
+        f"network {found['Name']}: " + ", ".join(sorted(each["Name"] for each in found["Containers"].values()))
     )
 
 
@@ -136,18 +136,20 @@ def check_routes(place: NodeNetwork, routes: Iterable[IpRoute]) -> None:
     The destinations of such a route would become unreachable. A wider route through a gateway is acceptable, because it
     still works for all addresses outside the subnet.
     """
-    subnets = [text for text in (place.subnet, place.subnet_ipv6) if text]
+    subnets = [message for message in (place.subnet, place.subnet_ipv6) if message]
     for route in routes:
         target = ip_network(route.to)
         if target.prefixlen < DEFAULT_ROUTE_PREFIX_THRESHOLD or route.device == format_bridge_name(place.number):
             continue
-        subnet = next((text for text in subnets if subnets_overlap(text, route.to)), "")
+        subnet = next((message for message in subnets if subnets_overlap(message, route.to)), "")
         if subnet and (route.is_direct or target.prefixlen >= ip_network(subnet).prefixlen):
-            way = f"{target} on {route.device}" if route.device else str(target)
-            text = f"subnet {subnet} of network {place.name} overlaps an existing route on this host: {way}"
+            route_description = f"{target} on {route.device}" if route.device else str(target)
+            message = (
+                f"subnet {subnet} of network {place.name} overlaps an existing route on this host: {route_description}"
+            )
             if route.device.startswith(BRIDGE_NAME_PREFIX):
-                raise TemporaryError(f"{text}; waiting for that network to be removed")
-            raise ExecutorError(f"{text}; create the network with another --subnet")
+                raise TemporaryError(f"{message}; waiting for the cluster network that owns the route to be removed")
+            raise ExecutorError(f"{message}; create the network with a different `--subnet`")
 
 
 def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collection[str]) -> frozenset[str]:
@@ -168,13 +170,13 @@ def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collectio
             address = address.ipv4_mapped
         if address in IPv4Network(place.subnet):
             text = f"subnet {place.subnet} of network {place.name} contains the address of another node ({address})"
-            raise ExecutorError(f"{text}; create the network with another --subnet")
+            raise ExecutorError(f"{text}; create the network with a different `--subnet`")
         if not address.is_loopback and str(address) not in own:
             hosts.add(address)
     if len({address.version for address in hosts}) > 1:
-        text = ", ".join(sorted(str(address) for address in hosts))
+        addresses = ", ".join(sorted(str(address) for address in hosts))
         raise ExecutorError(
-            f"network {place.name} requires all nodes to use either IPv4 or IPv6, but they use both: {text}"
+            f"network {place.name} cannot connect nodes that use a mix of IPv4 and IPv6 addresses: {addresses}"
         )
     return frozenset(str(address) for address in hosts)
 

@@ -249,7 +249,7 @@ class Engine:
             return TemporaryError("no Docker Engine was found on this host; an engine is required only for containers")
         return TemporaryError(
             f"the Docker Engine at {self.address} is not responding ({reason}); "
-            + suggest_remedy(reason, "is the engine running? `systemctl status docker`")
+            + suggest_remedy(reason, "check that the engine is running with `systemctl status docker`")
         )
 
     def _make_unexpected_error(self, error: Exception) -> TemporaryError:

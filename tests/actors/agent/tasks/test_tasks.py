@@ -71,7 +71,7 @@ async def test_temporary_errors_are_retried_with_backoff(autojump_clock: Any) ->
     async with bench.agent():
         await trio.sleep(0.4)
         status = bench.dispatcher.statuses[TaskId("a")]
-        assert (status.state, status.error) == (S.PREPARING, "the simulated runtime does not answer")
+        assert (status.state, status.error) == (S.PREPARING, "the simulated runtime is not responding")
         await trio.sleep(10)
         status = bench.dispatcher.statuses[TaskId("a")]
         assert (status.state, status.error) == (S.RUNNING, "")

@@ -189,7 +189,7 @@ def test_one_unrenderable_object_does_not_break_lists(
         sent = {"TaskTemplate": stands_for["Spec"]["TaskTemplate"], "Name": "bad"}
         version = str(stands_for["Version"]["Index"])
         _, text = await docker.refusal("POST", f"/services/{stands_for['ID']}/update", sent, version=version)
-        assert "placeholder for a service that cannot be shown" in text
+        assert "placeholder for a service that the Docker API cannot represent" in text
 
     run_on_cluster(story)
     told = [record.getMessage() for record in caplog.records if "cannot be shown" in record.getMessage()]

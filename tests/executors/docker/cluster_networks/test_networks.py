@@ -378,7 +378,7 @@ async def test_network_with_name_route_or_peer_conflict_is_rejected(two: list[Ma
     here.docker("network", "rm", "swarm-1")
     here.docker("network", "create", "--subnet", "10.66.8.0/24", "mine")
     with pytest.raises(
-        ExecutorError, match=r"route on this host: 10.66.8.0/24 on br-.*; create the network with another"
+        ExecutorError, match=r"route on this host: 10.66.8.0/24 on br-.*; create the network with a different"
     ):
         await executor.connect(place(Network("x", 3, "10.66.0.0/16"), 1), frozenset())
     here.docker("network", "rm", "mine")

@@ -145,7 +145,7 @@ async def test_ipv6_subnet_that_overlaps_host_route_is_rejected(two: list[Machin
     executor = two[0].executor("n1")
     two[0].run("ip", "addr", "add", "fd12:3456:789a:1::5:5/64", "dev", "net", "nodad")
     with pytest.raises(
-        ExecutorError, match=r"on this host: fd12:3456:789a:1::/64 on net; create the network with another"
+        ExecutorError, match=r"on this host: fd12:3456:789a:1::/64 on net; create the network with a different"
     ):
         await executor.connect(place(BACKEND, 1), frozenset())
     two[0].run("ip", "addr", "del", "fd12:3456:789a:1::5:5/64", "dev", "net")

@@ -77,7 +77,9 @@ def test_existing_engine_network_is_checked_for_compatibility() -> None:
     # Created by another node on this host.
     assert compare_network(make_engine_network(renumbered, NodeId("n2"), "web"), PLACE, NODE) is NetworkMatch.GOOD
     for other, node in ((renumbered, NODE), (renamed, NodeId("n2"))):
-        with pytest.raises(TemporaryError, match="a previous network to leave swarm-7: db, web"):
+        with pytest.raises(
+            TemporaryError, match="a previous network to disconnect from the Docker network swarm-7: db, web"
+        ):
             compare_network(make_engine_network(other, node, "web", "db"), PLACE, NODE)
     for labels in (None, {}, {"mine": "1"}):
         with pytest.raises(ExecutorError, match="`docker network rm swarm-7`"):
@@ -104,9 +106,13 @@ def test_conflicting_routes_are_rejected() -> None:
         IpRoute("10.64.3.9", "eth0", False),
         IpRoute("10.64.8.0/24", "", False),
     ):
-        with pytest.raises(ExecutorError, match=r"route on this host: 10.*; create the network with another --subnet"):
+        with pytest.raises(
+            ExecutorError, match=r"route on this host: 10.*; create the network with a different `--subnet`"
+        ):
             check_routes(PLACE, [route])
-    with pytest.raises(TemporaryError, match="on swarm-6; waiting for that network to be removed"):
+    with pytest.raises(
+        TemporaryError, match="on swarm-6; waiting for the cluster network that owns the route to be removed"
+    ):
         check_routes(PLACE, [IpRoute("10.64.0.0/16", "swarm-6", True)])
 
 
@@ -114,7 +120,7 @@ def test_peer_addresses_are_validated_and_exclude_local_host() -> None:
     peers = ["192.0.2.1", "192.0.2.2", "::ffff:192.0.2.3", "127.0.0.1"]
     assert select_remote_hosts(PLACE, peers, {"192.0.2.1"}) == {"192.0.2.2", "192.0.2.3"}
     assert select_remote_hosts(PLACE, ["FD00::0:5"], ()) == {"fd00::5"}
-    with pytest.raises(ExecutorError, match=r"either IPv4 or IPv6, but they use both: 192.0.2.1, fd00::5"):
+    with pytest.raises(ExecutorError, match=r"a mix of IPv4 and IPv6 addresses: 192.0.2.1, fd00::5"):
         select_remote_hosts(PLACE, ["192.0.2.1", "fd00::5"], ())
     with pytest.raises(ExecutorError, match=r"address of another node \(10.64.200.1\)"):
         select_remote_hosts(PLACE, ["10.64.200.1"], ())

@@ -128,5 +128,5 @@ async def test_conflicting_vpn_route_is_detected_in_any_consulted_table(pair: tu
     if table != "main":
         check_routes(PLACE, await here.links.list_routes())
         here.ip("rule", "add", "pref", "5270", "lookup", table)
-    with pytest.raises(ExecutorError, match=r"route on this host: 10.64.5.0/24 on net; .* another --subnet"):
+    with pytest.raises(ExecutorError, match=r"route on this host: 10.64.5.0/24 on net; .* a different `--subnet`"):
         check_routes(PLACE, await here.links.list_routes())

@@ -41,7 +41,7 @@ def context(tmp_path: Path, **env: str) -> ExecutorContext:
 
 def test_missing_engine_error_includes_remedy(tmp_path: Path) -> None:
     absent = context(tmp_path, DOCKER_HOST=f"unix://{tmp_path}/none.sock")
-    with pytest.raises(ExecutorUnavailable, match="no such socket; install and start one"):
+    with pytest.raises(ExecutorUnavailable, match="no such socket; install and start Docker"):
         factory(absent)
     with pytest.raises(ExecutorUnavailable, match="refused"):
         factory(context(tmp_path, DOCKER_HOST="tcp://127.0.0.1:9"))
@@ -49,7 +49,9 @@ def test_missing_engine_error_includes_remedy(tmp_path: Path) -> None:
         factory(context(tmp_path, DOCKER_HOST="bogus"))
     with pytest.raises(ExecutorUnavailable, match="executor 'docker' cannot be used on this machine: no Docker"):
         open_executors(absent, ["docker"])
-    with pytest.raises(ExecutorUnavailable, match="there is no executor 'podman'; installed: docker, process"):
+    with pytest.raises(
+        ExecutorUnavailable, match="unknown executor 'podman'; use auto or an installed executor: docker, process"
+    ):
         open_executors(absent, ["podman"])
     assert set(list_installed_executors()) >= {"docker", "process"}
 
