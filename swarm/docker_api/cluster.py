@@ -68,7 +68,7 @@ def is_docker_default_pool(pools: tuple[str, ...], prefix: int) -> bool:
     return pools == DOCKER_DEFAULT_POOL and prefix in (0, CUSTOM_POOL_PREFIX)
 
 
-_UNUSED_NAME_TRANSLATOR: Any = None
+_PLACEHOLDER_NAME_TRANSLATOR: Any = None
 """A placeholder for the `NameTranslator`, which is unused because no cluster setting is a name or an ID."""
 _TASK_HISTORY_FIELD = FieldMapping(
     "TaskHistoryRetentionLimit", "task_history_limit", OptionalSetting(INT_CONVERTER, zero_counts=True), True
@@ -129,7 +129,7 @@ def render_cluster(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
     shown = {
         **render_object_meta(cluster.id, cluster.version, cluster.created_at, cluster.created_at),
         "Spec": {
-            **CLUSTER_SETTINGS_SECTION.show_fields(cluster.settings, _UNUSED_NAME_TRANSLATOR),
+            **CLUSTER_SETTINGS_SECTION.show_fields(cluster.settings, _PLACEHOLDER_NAME_TRANSLATOR),
             "TaskDefaults": {},
         },
         "TLSInfo": render_tls_info(cluster.root_certificate),
@@ -159,7 +159,7 @@ def render_tls_info(root_pem: bytes) -> dict[str, str]:
 
 def parse_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSettings:
     """Parse the settings that a client sent and merge them into the current ones. Raises INVALID."""
-    found: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _UNUSED_NAME_TRANSLATOR)
+    found: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _PLACEHOLDER_NAME_TRANSLATOR)
     return found
 
 

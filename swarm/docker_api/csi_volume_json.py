@@ -115,11 +115,11 @@ def parse_volume_availability(json_field: JsonField) -> Availability:
     return by_name[json_field.text()]
 
 
-def _parse_enum_field(kind: type[E], json_field: JsonField, default: E) -> E:
+def _parse_enum_field(enum_class: type[E], json_field: JsonField, default: E) -> E:
     text = json_field.text() or default.value
-    if text not in list(kind):
-        json_field.refuse(f"must be one of {', '.join(kind)}")
-    return kind(text)
+    if text not in list(enum_class):
+        json_field.refuse(f"must be one of {', '.join(enum_class)}")
+    return enum_class(text)
 
 
 def _parse_topologies(json_field: JsonField) -> tuple[Topology, ...]:

@@ -19,7 +19,7 @@ from swarm.plan.cluster_events import ClusterEvent, EventSubject
 
 PAST_EVENTS_MAX = 256
 """The maximum number of past events that a client receives, as in Docker."""
-_DERIVED_ID_SUBJECTS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
+_SUBJECTS_WITH_DERIVED_IDS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
 """The subjects that are keyed by name in the store and have an ID only in the Docker API."""
 
 
@@ -66,6 +66,6 @@ def convert_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
     """Convert cluster events to Docker API events, omitting the kinds that Docker does not have."""
     for event in events:
         if event.subject not in (EventSubject.TASK, EventSubject.CLUSTER, EventSubject.JOB, EventSubject.VOLUME):
-            has_derived_id = event.subject in _DERIVED_ID_SUBJECTS
+            has_derived_id = event.subject in _SUBJECTS_WITH_DERIVED_IDS
             id = derive_id(event.subject, event.name, event.born_at) if has_derived_id else event.id
             yield ApiEvent(event.subject, event.action, id, event.at, {"name": event.name, **event.attributes})

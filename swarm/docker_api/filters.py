@@ -38,11 +38,11 @@ FILTER_VALUES_MAX = 2_000
 """The maximum number of filter values in a request. Each is compared with every listed object."""
 FILTER_REGEXES_MAX = 100
 """The maximum number of regular expressions for one filter key."""
-_PATHS_PER_REPETITION = 16
+_BACKTRACKING_PATHS_PER_REPETITION = 16
 """The estimated number of backtracking paths that one regex repetition adds when it is matched against a 63-character
 name. A repetition costs as much as this many alternatives.
 """
-BACKTRACKING_PATHS_MAX = _PATHS_PER_REPETITION**REGEX_BRANCHES_MAX + FILTER_REGEXES_MAX
+BACKTRACKING_PATHS_MAX = _BACKTRACKING_PATHS_PER_REPETITION**REGEX_BRANCHES_MAX + FILTER_REGEXES_MAX
 """The maximum total number of backtracking paths across all regular expressions of one filter key."""
 _NEVER_MATCHING_PATTERN = re.compile(r"(?!)")
 
@@ -53,10 +53,10 @@ class Filters:
 
     values: Mapping[str, tuple[str, ...]]
 
-    def matches_any(self, key: str, test: Callable[[str], bool]) -> bool:
-        """Return True if the key has no values, or if `test` accepts at least one of them."""
+    def matches_any(self, key: str, predicate: Callable[[str], bool]) -> bool:
+        """Return True if the key has no values, or if `predicate` accepts at least one of them."""
         wanted = self.values.get(key)
-        return not wanted or any(map(test, wanted))
+        return not wanted or any(map(predicate, wanted))
 
     def matches_prefix(self, key: str, *texts: str) -> bool:
         """Return True if any of `texts` starts with any of the filter values for `key`, or if `key` has no filter values."""
@@ -115,7 +115,7 @@ def _estimate_backtracking_paths(text: str) -> float:
     groups = text.count("(")
     repetitions = len(_BRANCH_PATTERN.findall(text)) - groups
     alternatives = (text.count("|") / groups + 1) ** groups if groups else 1
-    return float(alternatives * _PATHS_PER_REPETITION**repetitions)
+    return float(alternatives * _BACKTRACKING_PATHS_PER_REPETITION**repetitions)
 
 
 def _compile_expression(text: str) -> re.Pattern[str]:

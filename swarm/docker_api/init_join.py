@@ -100,7 +100,7 @@ def parse_init_request(body: object, resolve_interface: InterfaceResolver) -> In
     prefix = fields["SubnetSize"].number()
     settings = evolve(
         settings,
-        autolock=settings.autolock or fields["AutoLockManagers"].switch(),  # clients send autolock in both places
+        autolock=settings.autolock or fields["AutoLockManagers"].boolean(),  # clients send autolock in both places
         data_path_port=fields["DataPathPort"].number(),
         address_pools=() if is_docker_default_pool(pools, prefix) else pools,
         subnet_prefix=prefix,

@@ -52,13 +52,13 @@ class JsonField:
             self._refuse_type("a 64-bit integer")
         return int(self.value)
 
-    def real(self) -> float:
+    def real_number(self) -> float:
         """Return the value as a float, or 0 if it is missing."""
         if isinstance(self.value, bool) or not isinstance(self.value, int | float | None):
             self._refuse_type("a number")
         return float(self.value if isinstance(self.value, float) else self.number())
 
-    def switch(self) -> bool:
+    def boolean(self) -> bool:
         """Return the value as a boolean, or False if it is missing."""
         if not isinstance(self.value, bool | None):
             self._refuse_type("true or false")

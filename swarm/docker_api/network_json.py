@@ -159,11 +159,11 @@ def parse_network_spec(body: object) -> NetworkSpec:
         fields["Name"].text(),
         subnet,
         fields["Labels"].mapping(),
-        fields["Internal"].switch(),
+        fields["Internal"].boolean(),
         int(mtu or 0),
         is_encrypted,
-        fields["Attachable"].switch(),
-        fields["EnableIPv6"].switch(),
+        fields["Attachable"].boolean(),
+        fields["EnableIPv6"].boolean(),
         subnet_ipv6,
     )
 

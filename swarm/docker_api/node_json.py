@@ -17,8 +17,8 @@ ROLES_BY_NAME = {role.name.lower(): role for role in Role}
 AVAILABILITIES_BY_NAME = {availability.name.lower(): availability for availability in Availability}
 
 
-def render_node(node: Node, tls: dict[str, str], leader: bool, reachable: bool | None) -> dict[str, Any]:
-    """Return a node as Docker API JSON. `leader` and `reachable` describe its Raft member, if it is a manager."""
+def render_node(node: Node, tls_info: dict[str, str], is_leader: bool, is_reachable: bool | None) -> dict[str, Any]:
+    """Return a node as Docker API JSON. `is_leader` and `is_reachable` describe its Raft member, if it is a manager."""
     about = node.description
     shown: dict[str, Any] = {
         **render_object_meta(node.id, node.version, node.created_at, max(node.created_at, node.status.since)),
@@ -36,7 +36,7 @@ def render_node(node: Node, tls: dict[str, str], leader: bool, reachable: bool |
                 "Labels": dict(about.engine_labels),
                 "Plugins": [{"Type": type, "Name": name} for type, name in about.plugins],
             },
-            "TLSInfo": tls,
+            "TLSInfo": tls_info,
         },
         "Status": {"State": node.status.state.name.lower(), "Addr": get_node_address(node)},
     }
@@ -48,8 +48,8 @@ def render_node(node: Node, tls: dict[str, str], leader: bool, reachable: bool |
             for each in about.resources.generic
         ]
     if node.manager is not None and node.role is Role.MANAGER:
-        reachability = "unknown" if reachable is None else "reachable" if reachable else "unreachable"
-        shown["ManagerStatus"] = {"Leader": leader, "Reachability": reachability, "Addr": node.manager.address}
+        reachability = "unknown" if is_reachable is None else "reachable" if is_reachable else "unreachable"
+        shown["ManagerStatus"] = {"Leader": is_leader, "Reachability": reachability, "Addr": node.manager.address}
     return shown
 
 

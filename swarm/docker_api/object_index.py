@@ -76,8 +76,8 @@ class ObjectIndex:
             Kind.TASK, name_or_id, lambda id: self.view.task(TaskId(id))
         )
 
-    def _find_by_prefix(self, kind: Kind, name_or_id: str, get: Callable[[str], T | None]) -> T:
-        found = get(
+    def _find_by_prefix(self, kind: Kind, name_or_id: str, get_by_id: Callable[[str], T | None]) -> T:
+        found = get_by_id(
             _require_single_match(
                 kind.value, name_or_id, [*self.view.find_ids_by_prefix(kind, name_or_id)] if name_or_id else []
             )

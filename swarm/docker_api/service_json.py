@@ -78,15 +78,15 @@ def _add_to_cache(cache: dict[str, Any], key: str, value: object) -> None:
     cache[key] = value
 
 
-def render_service(index: ObjectIndex, service: Service, *, defaults: bool = False) -> dict[str, Any]:
-    """Return a service as Docker API JSON. With `defaults`, unset keys in its spec are filled with their default values."""
+def render_service(index: ObjectIndex, service: Service, *, insert_defaults: bool = False) -> dict[str, Any]:
+    """Return a service as Docker API JSON. With `insert_defaults`, unset spec keys get their default values."""
     shown: dict[str, Any] = {
         **render_object_meta(service.id, service.version, service.created_at, service.updated_at),
-        "Spec": _render_service_spec_json(index, service.spec, defaults),
+        "Spec": _render_service_spec_json(index, service.spec, insert_defaults),
     }
     previous = None if service.previous is None else index.view.revision(service.id, service.previous)
     if previous is not None:
-        shown["PreviousSpec"] = _render_service_spec_json(index, previous.spec, defaults)
+        shown["PreviousSpec"] = _render_service_spec_json(index, previous.spec, insert_defaults)
     endpoint = shown["Spec"]["EndpointSpec"]
     shown["Endpoint"] = {"Spec": endpoint}
     if "Ports" in endpoint:
@@ -135,9 +135,9 @@ def _render_virtual_ips(index: ObjectIndex, service: Service) -> Iterator[dict[s
             }
 
 
-def _render_service_spec_json(index: ObjectIndex, spec: ServiceSpec, defaults: bool) -> dict[str, Any]:
+def _render_service_spec_json(index: ObjectIndex, spec: ServiceSpec, insert_defaults: bool) -> dict[str, Any]:
     shown = render_service_spec(spec, index)
-    if not defaults:
+    if not insert_defaults:
         return shown
     template = shown["TaskTemplate"]
     container = template["ContainerSpec"]

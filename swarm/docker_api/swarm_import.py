@@ -84,23 +84,23 @@ class _DockerSwarmNames:
         return str(found["Spec"]["Name"])
 
 
-def convert_services(swarm: DockerSwarmState) -> list[ImportableService | UnimportableService]:
+def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | UnimportableService]:
     """Convert all of a Docker Swarm's services, sorted by name."""
-    files = {FileKind.SECRET: swarm.secrets, FileKind.CONFIG: swarm.configs}
+    files = {FileKind.SECRET: swarm_state.secrets, FileKind.CONFIG: swarm_state.configs}
     names = _DockerSwarmNames(
-        {key: each for each in swarm.networks for key in (each["Id"], each["Name"])},
+        {key: each for each in swarm_state.networks for key in (each["Id"], each["Name"])},
         {
             kind: {key: each for each in all for key in (each["ID"], each["Spec"]["Name"])}
             for kind, all in files.items()
         },
     )
-    hostnames = {node["ID"]: str(node["Description"]["Hostname"]) for node in swarm.nodes}
+    hostnames = {node["ID"]: str(node["Description"]["Hostname"]) for node in swarm_state.nodes}
     running: dict[str, set[str]] = {}
-    for task in filter(is_task_live, swarm.tasks):
+    for task in filter(is_task_live, swarm_state.tasks):
         node = task.get("NodeID", "")
         running.setdefault(task["ServiceID"], set()).add(hostnames.get(node, node))
     found = []
-    for service in sorted(swarm.services, key=lambda service: str(service["Spec"]["Name"])):
+    for service in sorted(swarm_state.services, key=lambda service: str(service["Spec"]["Name"])):
         one, id = _convert_service(service["Spec"], names), service["ID"]
         found.append(
             one
@@ -163,13 +163,13 @@ def describe_held_resources(service: ImportableService) -> str:
         for mount in _get_mounts(service.spec)
         if is_writable_data_mount(mount)
     ]
-    ports = [str(port.published) for port in service.spec.ports if port.published and not _is_ingress(port)]
+    ports = [str(port.published) for port in service.spec.ports if port.published and not _is_ingress_port(port)]
     holds = (("writes to", places), ("has port", ports))
     return " and ".join(f"{verb} {', '.join(dict.fromkeys(what))}" for verb, what in holds if what)
 
 
-def pin_to_volume_node(service: ImportableService, nodes: Collection[str]) -> ServiceSpec:
-    """Return the service's spec, constrained to the node that has its volume. `nodes` are the cluster's hostnames.
+def pin_to_volume_node(service: ImportableService, hostnames: Collection[str]) -> ServiceSpec:
+    """Return the service's spec, constrained to the node that has its volume. `hostnames` are the cluster's hostnames.
 
     Docker Swarm does not pin such a service to a node, but its tasks rarely move. After the import, an unconstrained
     task could start on any node and get an empty volume. Raises `SwarmError` if the volume's node is not in the
@@ -179,14 +179,14 @@ def pin_to_volume_node(service: ImportableService, nodes: Collection[str]) -> Se
     if not volumes or len(service.runs_on) != 1 or not isinstance(spec.mode, Replicated):
         return spec
     (node,) = service.runs_on
-    if node not in nodes:
+    if node not in hostnames:
         text = (
             f"the service's volume {volumes[0]} is on {node}, which is not a node of this cluster; "
             "join that host to the cluster first"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text)
     placement = spec.task.placement
-    if len(nodes) == 1 or any(text.startswith("node.hostname") for text in placement.constraints):
+    if len(hostnames) == 1 or any(text.startswith("node.hostname") for text in placement.constraints):
         return spec
     constraints = (*placement.constraints, f"node.hostname=={node}")
     return evolve(spec, task=evolve(spec.task, placement=evolve(placement, constraints=constraints)))
@@ -196,7 +196,7 @@ def list_import_notes(service: ImportableService, spec: ServiceSpec) -> Iterator
     """Yield notes for the user about importing this service with `spec`."""
     if spec != service.spec:
         yield f"pinned to node {service.runs_on[0]}, which holds the service's volume {_list_local_volumes(spec)[0]}"
-    ports = [str(port.published) for port in spec.ports if port.published and _is_ingress(port)]
+    ports = [str(port.published) for port in spec.ports if port.published and _is_ingress_port(port)]
     if ports and service.runs_on:
         yield f"traffic to port {', '.join(ports)} is routed to the imported service as soon as that service is running"
     if isinstance(spec.mode, Replicated) and not spec.mode.replicas:
@@ -225,7 +225,7 @@ def _get_mounts(spec: ServiceSpec) -> tuple[Mount, ...]:
     return spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
 
 
-def _is_ingress(port: Port) -> bool:
+def _is_ingress_port(port: Port) -> bool:
     return port.is_mode_open or port.mode is PublishMode.INGRESS
 
 

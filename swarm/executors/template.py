@@ -256,14 +256,14 @@ class _SpecTemplateExpander:
     values: Mapping[str, TemplateValue]
     budget: ExpansionBudget
 
-    def expand_field(self, where: str, text: str) -> str:
+    def expand_field(self, field_name: str, text: str) -> str:
         """Expand the placeholders in one spec field. On failure, re-raise the same type of error with the field name
-        `where` prefixed to its message.
+        `field_name` prefixed to its message.
         """
         try:
             return expand_template(text, self.values, budget=self.budget)
         except TemplateError as error:
-            raise type(error)(f"{where}: {error}") from None
+            raise type(error)(f"{field_name}: {error}") from None
 
     def expand_arguments(self, arguments: Sequence[str], *, keep_unknown: bool) -> tuple[str, ...]:
         """Expand a command line. With `keep_unknown`, an argument that has an invalid placeholder is left unchanged."""

@@ -32,7 +32,7 @@ class SimulatedProgram:
 
     async def send(self, data: bytes) -> None:
         self._typed.append(data)
-        self._notify_input()
+        self._wake_input_waiters()
 
     async def send_end(self) -> None:
         await self.send(b"exit 0")
@@ -46,6 +46,6 @@ class SimulatedProgram:
     async def aclose(self) -> None:
         self.left()
 
-    def _notify_input(self) -> None:
+    def _wake_input_waiters(self) -> None:
         self._news.set()
         self._news = trio.Event()

@@ -146,7 +146,7 @@ class SimTransfer:
 
     async def _run_exclusively(
         self,
-        work: Callable[[_TransferProcessState, Any], Awaitable[object]],
+        handler: Callable[[_TransferProcessState, Any], Awaitable[object]],
         machine: SimMachine,
         request: transfer.VolumeRequest,
     ) -> object:
@@ -154,7 +154,7 @@ class SimTransfer:
         if (process := self._find_process(machine.name)) is None:
             await trio.sleep_forever()
         async with process.locks.hold(request):
-            return await catch_volume_errors(partial(work, process), request)
+            return await catch_volume_errors(partial(handler, process), request)
 
     async def _run_procedure(self, process: _TransferProcessState, procedure: Callable[[VolumeDisk], T]) -> T:
         await trio.sleep(self._entropy.uniform(*STEP_TIME_RANGE_S))
@@ -164,7 +164,7 @@ class SimTransfer:
         self,
         target: _TransferProcessState,
         request: transfer.ReceiveVolume | transfer.ReceiveSnapshot,
-        kind: type[Offer],
+        send_request_class: type[Offer],
     ) -> tuple[_TransferProcessState, Offer]:
         """Connect to the source node of a receive request. Return the source's transfer process and its matching send
         request, or raise `TreeCopyError`.
@@ -176,8 +176,8 @@ class SimTransfer:
         source = None if source_host in network.refusing else self._find_process(source_host)
         if source is None:
             raise TreeCopyError(f"{source_host} refused the connection")
-        offer = source.offers.get((kind, list_affected_volumes(request)[0]))
-        if not isinstance(offer, kind) or offer.token != request.token:
+        offer = source.offers.get((send_request_class, list_affected_volumes(request)[0]))
+        if not isinstance(offer, send_request_class) or offer.token != request.token:
             self._refused_at.setdefault(request.token, trio.current_time())
             raise UnknownTransferToken(f"{source_host} {UNKNOWN_TOKEN_MESSAGE}")
         return source, offer
@@ -201,7 +201,7 @@ class SimTransfer:
     async def _receive_volume(self, target: _TransferProcessState, request: transfer.ReceiveVolume) -> transfer.Done:
         name, is_last = request.volume, request.is_final
         source, offer = await self._connect_to_source(target, request, transfer.SendVolume)
-        read = await self._run_procedure(source, partial(_start_copy_pass, offer, is_last=is_last))
+        read = await self._run_procedure(source, partial(_start_copy_pass, offer, is_final_pass=is_last))
         content = evolve(read)
         generation = request.generation if request.generation == offer.generation else None
         move = name, generation, request.successor, request.token
@@ -299,11 +299,11 @@ class SimTransfer:
         )
 
 
-def _start_copy_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: bool) -> SimDirectory:
+def _start_copy_pass(send_request: transfer.SendVolume, disk: VolumeDisk, *, is_final_pass: bool) -> SimDirectory:
     """Run the source node's checks for a volume move, and return the directory to send."""
-    name, services = offer.volume, offer.services
-    procedures.check_send_source(disk, name, offer.generation, offer.successor)
-    if is_last:
+    name, services = send_request.volume, send_request.services
+    procedures.check_send_source(disk, name, send_request.generation, send_request.successor)
+    if is_final_pass:
         procedures.start_final_pass(disk, name)
     elif services is not None and (
         others := [it.container for it in disk.list_mounts(name) if it.service_id not in services]
@@ -312,11 +312,11 @@ def _start_copy_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: b
     return disk.mount(name)
 
 
-def _read_snapshot(offer: transfer.SendSnapshot, disk: VolumeDisk) -> dict[str, SimDirectory]:
+def _read_snapshot(send_request: transfer.SendSnapshot, disk: VolumeDisk) -> dict[str, SimDirectory]:
     """Run the source's checks for a replication round, and return the current content of all its volumes."""
-    for name in list_affected_volumes(offer):
-        procedures.check_send_source(disk, name, offer.generations.get(name))
-    return {name: evolve(disk.mount(name)) for name in list_affected_volumes(offer)}
+    for name in list_affected_volumes(send_request):
+        procedures.check_send_source(disk, name, send_request.generations.get(name))
+    return {name: evolve(disk.mount(name)) for name in list_affected_volumes(send_request)}
 
 
 def _prepare_target_volume(name: str, disk: VolumeDisk) -> None:

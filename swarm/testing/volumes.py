@@ -88,8 +88,8 @@ class SimVolumes:
         self._skews_s = (0.0, 0.0)
         hooks.on_start.append(self._start_container)
         hooks.orders.update(SimTransfer(world, entropy, self.rules, self._disks, self.execute).make_handlers())
-        world.checkers.on_event.insert(0, self._learn_node_ids)  # before the rules see the event
-        world.start_soon(self._write_forever)
+        world.checkers.on_event.insert(0, self._record_disk_node_ids)  # before the rules see the event
+        world.start_soon(self._run_volume_write_loop)
 
     def attach_disk(self, machine: SimMachine, *, keeps_disk: bool = False) -> None:
         """Attach a disk to a new host. If the host replaces an old host, the old host's disk is destroyed, unless
@@ -103,18 +103,18 @@ class SimVolumes:
                 self.rules.disks.remove(disk)
         if disk is None or not keeps_disk:
             disk = self._disks[machine.name] = VolumeDisk(machine)
-            disk.before_change = self._count_disk_change
+            disk.before_change = self._advance_crash_countdown
             self.rules.disks.append(disk)
         disk.machine = machine
         machine.volumes = partial(SimVolumeAccess, self, disk)
-        machine.on_power_off = partial(self._lose_power, disk)
+        machine.on_power_off = partial(self._simulate_power_loss, disk)
 
     def find_disk(self, node_id: NodeId) -> VolumeDisk | None:
         """Return the disk that a node has or last had, or None if the node is unknown."""
-        self._learn_node_ids()
+        self._record_disk_node_ids()
         return self._disks_of_nodes.get(node_id)
 
-    def _learn_node_ids(self, event: Event | None = None) -> None:
+    def _record_disk_node_ids(self, event: Event | None = None) -> None:
         for disk in self._disks.values():
             self._record_disk_node(disk)
 
@@ -122,7 +122,7 @@ class SimVolumes:
         if node_id := disk.machine.node_id:
             self._disks_of_nodes[NodeId(node_id)] = disk
 
-    def _lose_power(self, disk: VolumeDisk) -> None:
+    def _simulate_power_loss(self, disk: VolumeDisk) -> None:
         self.rules.check_power_loss(disk)
         disk.lose_power()
 
@@ -133,7 +133,7 @@ class SimVolumes:
             disk.mounts.append(ContainerMount(work.name, name, lambda: task.is_running, work.service_id))
             self.rules.start(task, disk, name, disk.mount(name))
 
-    async def _write_forever(self) -> None:
+    async def _run_volume_write_loop(self) -> None:
         while True:
             await trio.sleep(WRITE_INTERVAL_S)
             for writer in self.rules.list_writers():
@@ -202,7 +202,7 @@ class SimVolumes:
                 self._crash_point = None
         return point.node
 
-    def _count_disk_change(self) -> None:
+    def _advance_crash_countdown(self) -> None:
         if self._crash_point is not None and self._crash_point.steps_left > 0:
             self._crash_point.steps_left -= 1
             if not self._crash_point.steps_left:

@@ -100,7 +100,7 @@ class World:
         self.entropy = SeededEntropy(f"world {seed}")
         self.network = SimNetwork(SeededEntropy(f"net {seed}"))
         self.nodes: dict[str, SimNode] = {}
-        self.checkers = Checkers(latest_clock=self._read_latest_clock)
+        self.checkers = Checkers(latest_clock=self._get_latest_host_time)
         self.turns = TurnRecorder(self.checkers.fail)
         self.faults: dict[str, int] = {}
         self.script: Callable[[Workload], TaskScript] = lambda workload: TaskScript(
@@ -358,7 +358,7 @@ class World:
             if store is not None:
                 self.checkers.compare_store(node.name, store.view())
 
-    def _read_latest_clock(self) -> float:
+    def _get_latest_host_time(self) -> float:
         return max((node.machine.clock.now() for node in self.nodes.values()), default=0.0)
 
     def record_fault(self, kind: str) -> None:

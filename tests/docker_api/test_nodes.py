@@ -19,4 +19,4 @@ from swarm.model.objects import ManagerStatus, Node, NodeStatus
 )
 def test_node_status_has_an_address_for_leader_and_worker(manager: ManagerStatus | None, seen: str, shown: str) -> None:
     node = Node(NodeId("n"), status=NodeStatus(address=seen), manager=manager)
-    assert render_node(node, {}, leader=False, reachable=None)["Status"]["Addr"] == shown
+    assert render_node(node, {}, is_leader=False, is_reachable=None)["Status"]["Addr"] == shown

@@ -76,7 +76,9 @@ HEALTH_CHECK_SECTION = SectionConverter(
 
 def _make_flag_option(option: str) -> OptionSubsetConverter:
     """Return the converter for a mount option that is a boolean in JSON."""
-    return OptionSubsetConverter(frozenset((option,)), bool, lambda came: [option] if came.switch() else [])
+    return OptionSubsetConverter(
+        frozenset((option,)), bool, lambda json_field: [option] if json_field.boolean() else []
+    )
 
 
 MOUNT_SECTION = SectionConverter(
@@ -191,7 +193,7 @@ class FileReferencesConverter:
         return current if after == before else (*[use for use in current if use.kind is not self.kind], *after)
 
 
-def _make_file_references(kind: FileKind) -> FileReferencesConverter:
+def _make_file_references_converter(kind: FileKind) -> FileReferencesConverter:
     return FileReferencesConverter(
         kind, ListConverter(_make_file_section(kind), lambda use: (use.name.casefold(), use.target or use.name))
     )
@@ -205,8 +207,8 @@ _COMMON_RUNTIME_FIELDS = (
     FieldMapping("StopSignal", "runtime.stop_signal", STRING_CONVERTER),
     FieldMapping("StopGracePeriod", "runtime.stop_grace_s", OPTIONAL_DURATION_CONVERTER, always=True),
     FieldMapping("Healthcheck", "runtime.health", HEALTH_CHECK_SECTION),
-    FieldMapping("Secrets", "files", _make_file_references(FileKind.SECRET)),
-    FieldMapping("Configs", "files", _make_file_references(FileKind.CONFIG)),
+    FieldMapping("Secrets", "files", _make_file_references_converter(FileKind.SECRET)),
+    FieldMapping("Configs", "files", _make_file_references_converter(FileKind.CONFIG)),
     FieldMapping("Isolation", "", make_constant_converter("default", reason="isolation modes exist only on Windows")),
 )
 CONTAINER_SECTION = SectionConverter(

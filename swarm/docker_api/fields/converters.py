@@ -39,10 +39,10 @@ def parse_duration(json_field: JsonField) -> float:
 
 STRING_CONVERTER = ValueConverter(str, JsonField.text)
 INT_CONVERTER = ValueConverter(int, JsonField.number)
-FLOAT_CONVERTER = ValueConverter(float, JsonField.real)
-BOOL_CONVERTER = ValueConverter(bool, JsonField.switch)
+FLOAT_CONVERTER = ValueConverter(float, JsonField.real_number)
+BOOL_CONVERTER = ValueConverter(bool, JsonField.boolean)
 OPTIONAL_BOOL_CONVERTER = ValueConverter(
-    lambda value: value, lambda came: None if came.value is None else came.switch()
+    lambda value: value, lambda json_field: None if json_field.value is None else json_field.boolean()
 )
 """The converter for a boolean that may be unset."""
 STRING_LIST_CONVERTER = ValueConverter(list, JsonField.texts)
@@ -213,7 +213,7 @@ class OutputOnlyConverter:
 
 
 # --- structured strings --------------------------------------------------------------------------------------------
-def _read_ulimits(json_field: JsonField) -> tuple[str, ...]:
+def _parse_ulimits(json_field: JsonField) -> tuple[str, ...]:
     found = []
     for item in json_field.items():
         fields = item.fields()
@@ -224,7 +224,7 @@ def _read_ulimits(json_field: JsonField) -> tuple[str, ...]:
 
 ULIMITS_CONVERTER = ValueConverter(
     lambda values: [{"Name": name, "Soft": soft, "Hard": hard} for name, soft, hard in parse_ulimits(values)],
-    _read_ulimits,
+    _parse_ulimits,
 )
 
 
@@ -265,7 +265,7 @@ def _render_privileges(options: Iterable[str]) -> Json:
 def _parse_privileges(json_field: JsonField) -> Iterator[str]:
     fields = json_field.fields()
     fields.refuse_unknown(("NoNewPrivileges", "AppArmor", "Seccomp", "SELinuxContext"))
-    if fields["NoNewPrivileges"].switch():
+    if fields["NoNewPrivileges"].boolean():
         yield "no-new-privileges=true"
     mode = fields["AppArmor"].fields()["Mode"]
     if mode.text() not in ("", "default", "disabled"):
@@ -275,7 +275,7 @@ def _parse_privileges(json_field: JsonField) -> Iterator[str]:
     yield from _parse_seccomp(fields["Seccomp"])
     selinux = fields["SELinuxContext"].fields()
     selinux.refuse_unknown(("Disable", *_SELINUX_FIELDS))
-    if selinux["Disable"].switch():
+    if selinux["Disable"].boolean():
         yield "label=disable"
     for part in _SELINUX_FIELDS:
         if text := selinux[part].text():

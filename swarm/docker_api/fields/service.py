@@ -146,12 +146,12 @@ def _parse_generic_resources(json_field: JsonField) -> tuple[GenericResource, ..
     return tuple(found)
 
 
-def _read_preferences(json_field: JsonField) -> tuple[str, ...]:
+def _parse_placement_preferences(json_field: JsonField) -> tuple[str, ...]:
     return tuple([item.fields()["Spread"].fields()["SpreadDescriptor"].text() for item in json_field.items()])
 
 
 _PREFERENCES_CONVERTER = ValueConverter(
-    lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _read_preferences
+    lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _parse_placement_preferences
 )
 _PLATFORMS_CONVERTER = ValueConverter(
     lambda values: [{"Architecture": each.architecture, "OS": each.os} for each in values],
@@ -289,7 +289,7 @@ PORT_SECTION = SectionConverter(
 )
 
 
-def _read_endpoint_mode(json_field: JsonField) -> EndpointMode:
+def _parse_endpoint_mode(json_field: JsonField) -> EndpointMode:
     """Parse the endpoint mode. `vip` is mapped to `AUTO`, because clients send `vip` whenever the user did not choose a
     mode.
     """
@@ -298,7 +298,7 @@ def _read_endpoint_mode(json_field: JsonField) -> EndpointMode:
 
 
 _ENDPOINT_MODE_CONVERTER = ValueConverter(
-    lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _read_endpoint_mode
+    lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _parse_endpoint_mode
 )
 ENDPOINT_SECTION = SectionConverter(
     (

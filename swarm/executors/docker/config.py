@@ -260,7 +260,7 @@ def _build_isolation_config(isolation: Isolation, gpus: tuple[str, ...]) -> Json
         "UTSMode": isolation.uts,
         "Runtime": isolation.runtime,
         "DeviceRequests": [_build_gpu_request(isolation.gpus, gpus)]
-        if isolation.gpus and not _are_device_files(gpus)
+        if isolation.gpus and not _are_gpu_device_files(gpus)
         else [],
     }
     return {key: value for key, value in chosen.items() if value}
@@ -268,10 +268,10 @@ def _build_isolation_config(isolation: Isolation, gpus: tuple[str, ...]) -> Json
 
 def _list_gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str, ...]:
     """Return the GPUs assigned to the task if they are device files, and an empty tuple otherwise."""
-    return gpus if isolation.gpus.isdecimal() and _are_device_files(gpus) else ()
+    return gpus if isolation.gpus.isdecimal() and _are_gpu_device_files(gpus) else ()
 
 
-def _are_device_files(gpus: tuple[str, ...]) -> bool:
+def _are_gpu_device_files(gpus: tuple[str, ...]) -> bool:
     """Return True if the GPUs assigned to a task are device files in /dev, rather than names that the GPU vendor's
     container runtime resolves.
     """

@@ -140,7 +140,7 @@ class DockerController:
         if not container_to_start:
             found = await self._inspect()
             if found is None:
-                raise self._make_removed_error()
+                raise self._make_container_removed_error()
             if found["State"]["Status"] == CREATED_STATE:
                 await self._own.set_file_permissions()  # the files are recreated after a reboot
                 container_to_start = found["Id"]
@@ -168,7 +168,7 @@ class DockerController:
                 raise TemporaryError(str(error)) from None
             refused = await self._inspect()
             if refused is None:
-                raise self._make_removed_error() from None
+                raise self._make_container_removed_error() from None
             if not is_running(refused):  # a proxy in front of the engine may have lost a successful response
                 ports = [port.published for port in list_host_ports(self._workload)]
                 listed = await self._engine.call(lambda api: api.containers(), is_read=True) if ports else ()
@@ -281,7 +281,7 @@ class DockerController:
         )
         return evolve(exit, detail=self._redact(exit.detail))
 
-    def _make_removed_error(self) -> ExecutorError:
+    def _make_container_removed_error(self) -> ExecutorError:
         return ExecutorError(f"container {self._name} was removed outside of swarm")
 
     async def _get_observation(self) -> ContainerObservation:
@@ -341,7 +341,7 @@ class DockerController:
 
     def _build_running_status(self, container_info: dict[str, Any] | None) -> Running:
         if container_info is None:
-            raise self._make_removed_error()
+            raise self._make_container_removed_error()
         if self._spec.network is NetworkMode.HOST:
             ports = [PortStatus(port.target, port.target, port.protocol) for port in list_host_ports(self._workload)]
         else:

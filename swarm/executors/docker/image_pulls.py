@@ -81,26 +81,28 @@ class ImagePuller:
             raise pull.error
         return pull.brought
 
-    async def _run_pull(self, key: tuple[str, str], pull: _PendingPull, auth: EngineAuthConfig | None) -> None:
-        image, _ = key
+    async def _run_pull(
+        self, pull_key: tuple[str, str], pending_pull: _PendingPull, auth: EngineAuthConfig | None
+    ) -> None:
+        image, _ = pull_key
         # Preset the error so that waiters get one if this task is canceled.
-        pull.error = TemporaryError(f"pulling {image} was interrupted")
+        pending_pull.error = TemporaryError(f"pulling {image} was interrupted")
         try:
             if self.cluster is not None and "@" in image:
-                pull.brought = await self.cluster.bring(image)
+                pending_pull.brought = await self.cluster.bring(image)
             # A 404 on container creation can also refer to a network or a plugin, so the image may already exist.
-            if pull.brought is None and not await is_local_tag(self._engine, image):
+            if pending_pull.brought is None and not await is_local_tag(self._engine, image):
                 login = await self.cluster.login(image) if self.cluster is not None and auth is None else None
                 pulling = partial(self._pull_from_registry, image, auth, login)
                 await threads.run_sync(pulling, limiter=self._limiter, abandon_on_cancel=True)
-            pull.error = None
+            pending_pull.error = None
             self.pulled += 1
         except ExecutorError as error:
-            pull.error = error
+            pending_pull.error = error
             self.failed += 1
         finally:
-            del self._in_progress[key]
-            pull.done.set()
+            del self._in_progress[pull_key]
+            pending_pull.done.set()
 
     def _pull_from_registry(
         self, image: str, auth: EngineAuthConfig | None, cluster_credentials: ClusterRegistryCredentials | None

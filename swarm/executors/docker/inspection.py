@@ -23,7 +23,7 @@ DEFAULT_HEALTH_RETRIES = 3
 """The engine's default number of health check retries, used if neither the spec nor the image sets one."""
 DEFAULT_HEALTH_INTERVAL_NS = 30 * 10**9
 """The engine's default interval between health probes."""
-_BY_PROGRAM, _BY_CONTAINER = "address already in use", "port is already allocated"
+_PORT_USED_BY_PROGRAM_TEXT, _PORT_USED_BY_CONTAINER_TEXT = "address already in use", "port is already allocated"
 """The phrases in the engine's errors that mean that a port is in use."""
 _ENDPOINT_ERROR_PREFIX_PATTERN = re.compile(
     r"(failed to set up container networking: )?"
@@ -154,17 +154,18 @@ def describe_start_failure(
     The message is the same on every attempt. The engine's own message includes the container or endpoint ID, which
     would make the same failure look new for every task.
     """
-    if _BY_PROGRAM not in text and _BY_CONTAINER not in text:
+    if _PORT_USED_BY_PROGRAM_TEXT not in text and _PORT_USED_BY_CONTAINER_TEXT not in text:
         return f"cannot start the container: {_ENDPOINT_ERROR_PREFIX_PATTERN.sub('', text)}"
     wanted, node_name = frozenset(map(str, published)), hostname or "this node"
     # The host port appears first in the engine's message.
     busy_port = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
     if busy_port is None:
-        return f"a published port is in use on {node_name} by another {'container' if _BY_CONTAINER in text else 'program'}"
+        owner_kind = "container" if _PORT_USED_BY_CONTAINER_TEXT in text else "program"
+        return f"a published port is in use on {node_name} by another {owner_kind}"
     for container in listed:
         if any(each.get("PublicPort") == int(busy_port) for each in container.get("Ports") or ()):
             return f"port {busy_port} is in use on {node_name} by container {container['Names'][0].lstrip('/')}"
-    if _BY_CONTAINER in text:
+    if _PORT_USED_BY_CONTAINER_TEXT in text:
         return f"port {busy_port} is in use on {node_name} by another container"
     return (
         f"port {busy_port} is in use on {node_name} by another program; "

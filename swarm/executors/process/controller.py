@@ -148,18 +148,18 @@ class ProcessController:
         )
 
     async def run_program(self, program: ExecSpec) -> HostExecProcess:
-        self._check_running()
+        self._check_task_is_running()
         return self._exec_runner.run(program)
 
     async def copy(self, copy: FileCopySpec) -> HostExecProcess:
         """Read or write files as the task's user."""
-        self._check_running()
+        self._check_task_is_running()
         return self._exec_runner.copy(copy)
 
     async def file_stat(self, path: str) -> FileStat | None:
         return self._exec_runner.file_stat(path)
 
-    def _check_running(self) -> None:
+    def _check_task_is_running(self) -> None:
         if self._disk_state.find_live_shell() is None:
             raise ExecutorError("the task is not running")
 

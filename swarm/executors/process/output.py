@@ -98,9 +98,9 @@ class OutputReader:
             done = last
         self._partial_line = data[done:]
 
-    def _make_log_line(self, data: bytes, at: Instant, ending: LineEnd = LineEnd.NEWLINE) -> LogLine:
+    def _make_log_line(self, data: bytes, timestamp: Instant, ending: LineEnd = LineEnd.NEWLINE) -> LogLine:
         gap, self._gap = self._gap, ""
-        return LogLine(self._stream, data, at, ending, gap)
+        return LogLine(self._stream, data, timestamp, ending, gap)
 
     def _read_chunk(self) -> bytes:
         """Return the next chunk, skipping any line whose beginning was discarded. Return empty bytes if nothing is

@@ -28,7 +28,7 @@ EXIT_CODE_NOT_FOUND = 127
 EXIT_CODE_NOT_EXECUTABLE = 126
 _NUMBER_DIGITS_MAX = 19
 """The maximum number of digits in a 64-bit number. A corrupt line may contain any number of digits."""
-_LAST_WINS_KEYS = ("boot", "shell", "child")
+_OVERWRITABLE_RECORD_KEYS = ("boot", "shell", "child")
 """The keys whose last occurrence wins, because they are written again when a corrupt record is repaired."""
 
 
@@ -90,7 +90,7 @@ def parse_record(data: bytes) -> TaskRecord:
         key, _, value = line.partition(" ")
         if key in ("halted", "exceeded") and "exit" in values:
             continue  # the task had already exited on its own
-        if key in _LAST_WINS_KEYS or key not in values:
+        if key in _OVERWRITABLE_RECORD_KEYS or key not in values:
             values[key] = value
     stop_signal, stop_grace_s = _parse_stop_line(values.get("stop", ""))
     return TaskRecord(

@@ -205,16 +205,16 @@ class Checkers:
         """
         if error.code is ErrorCode.NOT_LEADER or error.text == make_not_committed_error().text:
             self._void[proposal_number] = host
-            self._check_failed_not_committed(proposal_number)
+            self._check_failed_proposal_not_committed(proposal_number)
 
-    def _check_failed_not_committed(self, proposal_number: bytes) -> None:
+    def _check_failed_proposal_not_committed(self, proposal_number: bytes) -> None:
         if proposal_number in self._void and proposal_number in self._numbers:
             host = self._void[proposal_number]
             self.fail(f"{host} reported a proposal as definitely failed, but the proposal was committed")
 
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         self._numbers.add(data[:ENTRY_ID_BYTES])
-        self._check_failed_not_committed(data[:ENTRY_ID_BYTES])
+        self._check_failed_proposal_not_committed(data[:ENTRY_ID_BYTES])
         groups: list[Transaction] = decode_transactions(data[ENTRY_ID_BYTES:])
         has_records = any(type(change) is AppendAudit for group in groups for change in group)
         pages = {page.id: page for page in self.store.audit.list_pages()} if has_records else {}

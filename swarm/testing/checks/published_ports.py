@@ -77,15 +77,17 @@ def _count_expected_targets(
     return places
 
 
-def _count_actual_targets(plane: MemoryDataPlane, port: int) -> Counter[str]:
+def _count_actual_targets(data_plane: MemoryDataPlane, port: int) -> Counter[str]:
     """Count the targets that the nftables rules route a published port to. The port's nftables verdict encodes how many
     entries of the task map are in use.
     """
-    verdict = plane.content.get((NftMap.PORTS, f"tcp . {port}"), DROP_VERDICT)
+    verdict = data_plane.content.get((NftMap.PORTS, f"tcp . {port}"), DROP_VERDICT)
     if verdict == DROP_VERDICT:
         return Counter()
     picked = range(int(verdict.rpartition("-")[2]))
-    return Counter(plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + at:#x}"), "nowhere") for at in picked)
+    return Counter(
+        data_plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + at:#x}"), "nowhere") for at in picked
+    )
 
 
 add_released_names(__name__)

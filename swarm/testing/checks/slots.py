@@ -132,21 +132,21 @@ class SlotRules:
         for place, tasks in self._running.items():
             self._running[place] = [one for one in tasks if one.workload.task_id in known]
 
-    def _may_overlap(self, store: Store, service: Service, task: Task, other: Task) -> bool:
+    def _may_overlap(self, store: Store, service: Service, task: Task, other_task: Task) -> bool:
         """Return True if a documented exception allows a task to run alongside another task in its slot."""
-        unleased = [one for one in (task, other) if (spec := store.spec_of(one)) is None or not spec.at_most_one]
+        unleased = [one for one in (task, other_task) if (spec := store.spec_of(one)) is None or not spec.at_most_one]
         if len(unleased) < 2:
             # A task that started before `at_most_one` was set has no lease, so it keeps running on a lost node.
             return any(one.id in self._left for one in unleased)
-        if task.id in self._left or other.id in self._left:
+        if task.id in self._left or other_task.id in self._left:
             return True
-        if other.job_iteration != task.job_iteration:
+        if other_task.job_iteration != task.job_iteration:
             return True  # a new run of a job does not wait for the one that it replaces
         orders = [one.update for one in (store.spec_of(task), service.spec) if one is not None]
         if any(update is not None and update.order is UpdateOrder.START_FIRST for update in orders):
             return True
         # A new task waits only a limited time for the old one to stop.
-        return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other))
+        return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other_task))
 
     def _may_replace_early(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
         """Return True if a task may be replaced before it has stopped.

@@ -298,21 +298,23 @@ class VolumeRules:
         history.branches.append(WriteBranch(NO_WRITES, self._store.version, is_secondary))
         return history.branches[-1]
 
-    def _switch_branch(self, history: VolumeHistory, writes: Writes, running: list[VolumeWriter]) -> WriteBranch | None:
+    def _switch_branch(
+        self, history: VolumeHistory, writes: Writes, running_writers: list[VolumeWriter]
+    ) -> WriteBranch | None:
         """Start a new branch that replaces the volume's current data, and return it. Return None if no permit or
         documented exception allows that data loss.
         """
         permits = [permit for permit in history.permits if permit.allows(writes)]
         if permits:
             is_automatic = all(permit.loss is DataLossCause.AUTOMATIC for permit in permits)
-            for other in running if is_automatic else ():
+            for other in running_writers if is_automatic else ():
                 if other.branch in history.branches and not other.branch.is_secondary:
                     task_name = other.task.workload.name
                     self._checkers.fail(
                         f"volume {history.name} failed over automatically while task {task_name} was still writing to it"
                     )
             self._checkers.probe(f"loss by {permits[-1].loss}")
-        elif exception := self._find_restore_exception(history):
+        elif exception := self._find_restore_exemption(history):
             self._checkers.probe(f"loss by exception: {exception}")
             history.may_conflict = True
         else:
@@ -340,7 +342,7 @@ class VolumeRules:
             history.restore = None
         self._permit_automatic_failovers()
 
-    def _find_restore_exception(self, history: VolumeHistory) -> str:
+    def _find_restore_exemption(self, history: VolumeHistory) -> str:
         """Return the name of the documented exception that allows a restored cluster to miss a volume's newer data, or
         "" if none applies.
         """

@@ -38,8 +38,8 @@ GC_THRESHOLDS = (20_000, 20, 100)
 class _OrderedSet(dict[Any, None]):
     """An insertion-ordered set, with only the operations that trio needs."""
 
-    def add(self, one: Any) -> None:
-        self[one] = None
+    def add(self, item: Any) -> None:
+        self[item] = None
 
     remove = dict.__delitem__
 

@@ -132,7 +132,7 @@ class ReadHandlers(ClusterHandlers):
         defaults = parse_bool_parameter(request, "insertDefaults")
         directory = await self._load_index()
         return json_response(
-            render_service(directory, directory.find_service(request.parameters["id"]), defaults=defaults)
+            render_service(directory, directory.find_service(request.parameters["id"]), insert_defaults=defaults)
         )
 
     async def list_tasks(self, request: HttpRequest) -> HandlerResult:

@@ -184,7 +184,7 @@ class WriteHandlers(ClusterHandlers):
         Respond once the node restarts.
         """
         fields = JsonField(body).fields()
-        if not fields["ForceNewCluster"].switch():
+        if not fields["ForceNewCluster"].boolean():
             return HttpRejection(503, ALREADY_IN_SWARM_MESSAGE)
         node = self._cluster.node
         if self._cluster.find_manager() is None:

@@ -90,13 +90,17 @@ class VirtualIpBalancer:
                 if bridge is None:
                     continue
                 has_route = (present.place.virtual_range, bridge.name) in ranges
-                if not (has_route and _is_bridge_configured(bridge, present) and await self._has_rules(present)):
+                if not (
+                    has_route
+                    and _is_bridge_configured(bridge, present)
+                    and await self._has_expected_nft_elements(present)
+                ):
                     await self._create_tables(present.place, present.services)
                     repaired.append(present.place.name)
                 await self._enable_hairpin(present.place.number, devices)
             return repaired
 
-    async def _has_rules(self, applied: _AppliedServices) -> bool:
+    async def _has_expected_nft_elements(self, applied: _AppliedServices) -> bool:
         """Return True if the network's nftables tables contain at least the expected elements. Extra elements are
         allowed, because another node on this host may have just added them.
         """
