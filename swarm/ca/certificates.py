@@ -124,7 +124,7 @@ class CertificateAuthority:
         public = self._key.public_key()
         matching = [root for root in load_certificates(root_pem) if root.public_key() == public]
         if not matching:
-            raise CertificateError("the signing key belongs to none of the cluster's root certificates")
+            raise CertificateError("the signing key does not match any of the cluster's root certificates")
         self._root = matching[0]
 
     @property

@@ -82,7 +82,7 @@ def parse_cross_sign_response(response: bytes, new_root_pem: bytes, old_root_pem
     pem = _extract_certificate(response)
     cross, new = load_certificates(pem)[0], load_first_root(new_root_pem)
     if cross.public_key() != new.public_key() or cross.subject != new.subject:
-        raise CertificateError("the certificate is not for the new root CA's name and key")
+        raise CertificateError("the cross-signed certificate does not have the new root CA's subject and public key")
     if not is_signed_by(cross, load_first_root(old_root_pem)):
         raise CertificateError("the certificate was not signed by the current root CA")
     try:
@@ -92,7 +92,7 @@ def parse_cross_sign_response(response: bytes, new_root_pem: bytes, old_root_pem
     if not may_sign:
         raise CertificateError(
             f"the certificate is not a CA certificate: the external CA needs a profile {CROSS_SIGN_PROFILE!r} that "
-            "allows the extension 2.5.29.19"
+            "allows the basic constraints extension (2.5.29.19)"
         )
     return pem
 

@@ -71,7 +71,7 @@ def parse_token(text: str) -> JoinToken:
     if not token:
         raise TokenError(f"the join token is empty; {_TOKEN_HINT}")
     if token.upper().startswith("SWMTKN-"):
-        raise TokenError(f"this is a join token of Docker Swarm, not of this cluster; {_TOKEN_HINT}")
+        raise TokenError(f"this join token is for Docker Swarm, not for this cluster; {_TOKEN_HINT}")
     if not token.startswith(JOIN_TOKEN_PREFIX + "-"):
         raise TokenError(f"a join token must start with {JOIN_TOKEN_PREFIX}-; {_TOKEN_HINT}")
     parts = token[len(JOIN_TOKEN_PREFIX) + 1 :].split("-")
@@ -92,8 +92,8 @@ def check_token_matches_root(token: JoinToken, root_pem: bytes) -> None:
     """Raise `TokenError` unless the token was created for these roots."""
     if not hmac.compare_digest(token.digest, compute_root_digest(root_pem)):
         raise TokenError(
-            "this join token is not for the cluster that answered: its digest and the cluster's root certificate "
-            f"differ; check the address, or {_TOKEN_HINT}"
+            "this join token is not for the cluster that answered: the token's digest does not match the cluster's root "
+            f"certificate; check the address, or {_TOKEN_HINT}"
         )
 
 

@@ -137,7 +137,9 @@ def _decode_message(data: bytes) -> RaftMessage:
 def _check_types(types: set[type], values: Iterable[object]) -> None:
     """Raise ValueError unless every value has one of the given types. For speed, this builds only one set."""
     if not set(map(type, values)) <= types:
-        raise ValueError(f"expected a field of type {' or '.join(sorted(one.__name__ for one in types))}")
+        raise ValueError(
+            f"expected a field of type {' or '.join(sorted(allowed_type.__name__ for allowed_type in types))}"
+        )
 
 
 def _serialize_append(message: Append) -> tuple[object, ...]:

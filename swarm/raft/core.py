@@ -249,7 +249,10 @@ class Raft(RaftView):
                 f"{uncommitted} proposals are not committed yet; the limit is {config.uncommitted_entries_max}"
             )
         if state.uncommitted_bytes and state.uncommitted_bytes + size > config.uncommitted_bytes_max:
-            raise Overloaded(f"{state.uncommitted_bytes} proposed bytes are not committed yet")
+            raise Overloaded(
+                f"{state.uncommitted_bytes} bytes of proposals are not committed yet; the limit is "
+                f"{config.uncommitted_bytes_max} bytes"
+            )
 
     def read_index(self, context: int) -> None:
         """Request the index up to which the log must be applied for a linearizable read. The result arrives in

@@ -49,26 +49,26 @@ class Log:
         """For each in-flight write, oldest first, the last index that will be durable when it completes."""
 
     def _load_entries(self, entries: Sequence[Entry]) -> None:
-        kept = [entry for entry in entries if entry.index >= self.base_index]
-        if not kept:
+        retained_entries = [entry for entry in entries if entry.index >= self.base_index]
+        if not retained_entries:
             return
-        if kept[0].index > self.base_index + 1:
+        if retained_entries[0].index > self.base_index + 1:
             raise InvariantBroken(
-                f"the log begins at index {kept[0].index}, but the snapshot ends at index {self.base_index}"
+                f"the log begins at index {retained_entries[0].index}, but the snapshot ends at index {self.base_index}"
             )
-        if kept[0].index == self.base_index and kept[0].term != self.base_term:
+        if retained_entries[0].index == self.base_index and retained_entries[0].term != self.base_term:
             return  # The snapshot superseded a conflicting log, so the remaining entries are invalid.
         if entries[0].index <= self.base_index:
             # The first entry on disk becomes the base, since the term of its predecessor is no longer known.
             self.base_index, self.base_term = entries[0].index, entries[0].term
-            kept = list(entries[1:])
-        for place, entry in enumerate(kept):
-            if entry.index != self.base_index + 1 + place:
+            retained_entries = list(entries[1:])
+        for offset, entry in enumerate(retained_entries):
+            if entry.index != self.base_index + 1 + offset:
                 raise InvariantBroken(
-                    f"the log has entry {entry.index} where entry {self.base_index + 1 + place} was expected"
+                    f"the log has entry {entry.index} where entry {self.base_index + 1 + offset} was expected"
                 )
         self.last_index = self.base_index
-        self._extend(kept)
+        self._extend(retained_entries)
 
     # --- reading ---------------------------------------------------------------------------------------------------
     @property
@@ -150,7 +150,7 @@ class Log:
             if since <= index:
                 return membership
         raise InvariantBroken(
-            f"the membership as of index {index} was compacted; the oldest one is at index {self._memberships[0][0]}"
+            f"the membership as of index {index} was compacted; the oldest known membership is at index {self._memberships[0][0]}"
         )
 
     def _refresh_membership(self) -> None:

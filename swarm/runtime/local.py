@@ -84,7 +84,7 @@ class LocalRef:
         if blocked.would_deadlock(cell):
             raise WouldDeadlock(
                 f"{blocked.path} would deadlock: the mailbox of {cell.path} is full, and that actor is waiting "
-                "for the sender; use tell from a job, or offer"
+                "for the sender; call `tell` from a background job, or use `offer`"
             )
         blocked.waits_for = cell
         try:
@@ -187,7 +187,7 @@ class LocalRef:
         cell = self._cell
         if chain and cell.path in chain:
             raise WouldDeadlock(
-                f"{type(message).__name__} to {cell.path} would deadlock, because that actor is already "
+                f"sending {type(message).__name__} to {cell.path} would deadlock, because that actor is already "
                 f"waiting in this call chain: {' > '.join(chain)}"
             )
         handler = cell.handlers.get(type(message))

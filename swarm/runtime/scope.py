@@ -168,10 +168,12 @@ class Scope:
         context = task_context.get()
         if not isinstance(context, TurnContext | JobContext):
             return
-        own = context.cell
-        if cell is own or (cell is None and f"{own.path}/".startswith(f"{self.path}/") and not own.ended.is_set()):
+        current_actor = context.cell
+        if cell is current_actor or (
+            cell is None and f"{current_actor.path}/".startswith(f"{self.path}/") and not current_actor.ended.is_set()
+        ):
             raise WouldDeadlock(
-                f"actor {own.path} would wait for its own exit; call `request_stop` or `finish` instead"
+                f"actor {current_actor.path} would wait for its own exit; call `request_stop` or `finish` instead"
             )
 
     async def _stop_children(self) -> None:
@@ -232,7 +234,9 @@ async def _run_scope(scope: Scope) -> AsyncIterator[Scope]:
                 except* Exception as group:
                     body_error = group
             scope._set_stop_reason(
-                "the scope's body has finished" if body_error is None else f"{type(body_error).__name__}: {body_error}"
+                "the scope's `async with` block has exited"
+                if body_error is None
+                else f"{type(body_error).__name__}: {body_error}"
             )
             await scope._stop_children()
     finally:

@@ -136,9 +136,11 @@ class Supervisor:
 
     def _escalate_crash(self, crash: Exception) -> None:
         path = self.cell.path
-        often = f"{len(self.crashes)} times in {self.restart.period_s:g} s" if self.restart.intensity else "once"
+        crash_frequency = (
+            f"{len(self.crashes)} times in {self.restart.period_s:g} s" if self.restart.intensity else "once"
+        )
         failure = ActorFailed(
-            path, f"actor {path} crashed {often} and will not be restarted: {type(crash).__name__}: {crash}"
+            path, f"actor {path} crashed {crash_frequency} and will not be restarted: {type(crash).__name__}: {crash}"
         )
         failure.__cause__ = crash
         self.cell.stop_reason = "the actor crashed too often"

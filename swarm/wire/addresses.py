@@ -12,7 +12,7 @@ def parse_web_address(text: str) -> str:
     is_port = text.isascii() and text.isdigit()
     host, port = split_address(f"{LOOPBACK_HOST}:{text}" if is_port else text)
     if port == 0:
-        raise ValueError(f"{text!r} has no port: choose one from 1 to 65535")
+        raise ValueError(f"{text!r} has no port: choose a port from 1 to 65535")
     return join_address(host, port)
 
 

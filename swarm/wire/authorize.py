@@ -14,7 +14,8 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.registry import At, WireMessage
 
 NODE_REMOVED_MESSAGE = (
-    "this node was removed from the cluster; `swarm leave --force` stops its tasks and erases its state, then it can join "
+    "this node was removed from the cluster; `swarm leave --force` stops its tasks and erases its state, so "
+    "that the node can join "
     "again with a token"
 )
 """The error that `swarm status` shows on a removed node. The text does not mention a specific request, because all

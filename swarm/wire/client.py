@@ -223,9 +223,9 @@ class LocalClient:
 
     def _handle_connection_lost(self, error: OSError | None) -> SwarmError:
         self.close()
-        why = f": {error.strerror}" if error is not None and error.strerror else ""
+        reason_suffix = f": {error.strerror}" if error is not None and error.strerror else ""
         text = (
-            f"the daemon at {self.path} closed the connection{why}; the request may have taken effect: check before "
+            f"the daemon at {self.path} closed the connection{reason_suffix}; the request may have taken effect: check before "
             "repeating it"
         )
         return SwarmError(ErrorCode.UNAVAILABLE, text)

@@ -137,11 +137,11 @@ def _check_request_size(body: bytes) -> bytes:
 
 
 def _check_body_size(declaration: WireMessage, body: bytes, body_kind: str, *, is_from_node: bool) -> bytes:
-    most = NODE_BODY_BYTES_MAX if is_from_node else BODY_BYTES_MAX
-    if len(body) > most:
+    limit_bytes = NODE_BODY_BYTES_MAX if is_from_node else BODY_BYTES_MAX
+    if len(body) > limit_bytes:
         text = (
             f"the {body_kind} of {declaration.tag} is {len(body) // 2**20} MiB, which exceeds the limit of "
-            f"{most // 2**20} MiB; request less at a time"
+            f"{limit_bytes // 2**20} MiB; request less data at a time"
         )
         raise SwarmError(ErrorCode.INVALID, text)
     return body

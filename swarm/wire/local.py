@@ -195,11 +195,11 @@ def _bind_unix_socket(path: str, group: str) -> trio.SocketListener:
         raise DialError(f"cannot open the local socket {path}: this host has no group {group}") from None
     except OSError as error:
         plain.close()
-        why = error.strerror
+        reason = error.strerror
         if group and error.errno in (errno.EPERM, errno.EINVAL):  # from chown; the user namespace may lack the group
             _unlink_socket_file(path)
-            why = f"only root and members of the group {group} can assign the socket to that group"
-        raise DialError(f"cannot open the local socket {path}: {why}") from error
+            reason = f"only root and members of the group {group} can assign the socket to that group"
+        raise DialError(f"cannot open the local socket {path}: {reason}") from error
     return trio.SocketListener(trio.socket.from_stdlib_socket(plain))
 
 
@@ -222,5 +222,5 @@ async def _remove_stale_socket(path: str, option: str) -> None:
         _unlink_socket_file(path)
     else:
         await stream.aclose()
-        other = "another swarm daemon" if option == "--state-dir" else "another program"
-        raise DialError(f"{other} answers at {path}; stop it first, or choose another {option}")
+        socket_owner = "another swarm daemon" if option == "--state-dir" else "another program"
+        raise DialError(f"{socket_owner} is already listening on {path}; stop it first, or choose another {option}")

@@ -137,7 +137,7 @@ class LineAssembler:
 
 def _join_line_fragments(pieces: list[LogItem], ending: LineEnd) -> LogItem:
     line = pieces[0].line
-    assert line is not None, "expected a log line, since notes are never split into pieces"
+    assert line is not None, "expected a log line, because a LogNote is never split into fragments"
     return evolve(pieces[0], line=evolve(line, data=b"".join(map(_get_line_data, pieces)), ending=ending))
 
 

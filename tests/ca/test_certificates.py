@@ -173,7 +173,7 @@ def test_error_points_to_the_clock_if_it_is_far_behind_or_ahead() -> None:
 
 
 def test_leaf_cannot_sign_certificates() -> None:
-    with pytest.raises(pki.CertificateError, match="none of the cluster's root"):
+    with pytest.raises(pki.CertificateError, match="does not match any of the cluster's root"):
         pki.CertificateAuthority(ROOT, NODE_KEY)
     forged = pki.CertificateAuthority(issue_leaf(), NODE_KEY).issue(
         pki.create_csr(make_key(5)), node_id="evil", cluster_id="cluster1", role=PeerRole.MANAGER, expiry_s=DAY,

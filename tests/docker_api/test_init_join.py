@@ -92,7 +92,7 @@ def test_dockers_default_address_pool_is_treated_as_unset(pools: object, size: i
     ("body", "why"),
     [
         ({"DefaultAddrPool": ["10.20.0.0"], "SubnetSize": 31}, "subnet size is 31"),
-        ({"DefaultAddrPool": ["10.20.0.0/25"]}, "smaller than one subnet of /24"),
+        ({"DefaultAddrPool": ["10.20.0.0/25"]}, "too small to hold a /24 subnet"),
         ({"DefaultAddrPool": ["10.20.0.1/16"]}, "address pool"),
         ({"DefaultAddrPool": ["127.0.0.0/8"]}, "containers cannot use"),
         ({"DefaultAddrPool": ["0.0.0.0/0"]}, "containers cannot use"),

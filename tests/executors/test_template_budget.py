@@ -84,7 +84,7 @@ def test_spec_over_budget_is_refused_by_the_leader_and_by_the_node(runtime: Runt
     with pytest.raises(TemplateLimitError) as refused:
         template.validate_templates(spec)
     assert len(str(refused.value)) < 200
-    with pytest.raises(ExecutorError, match=r"more than \d+ characters|too many or too long"):
+    with pytest.raises(ExecutorError, match=r"more than \d+ characters|too many placeholders, or they are too long"):
         template.expand_workload(evolve(workload(runtime), spec=spec))
 
 
@@ -109,7 +109,7 @@ def test_stored_spec_over_budget_stays_changeable_but_its_templates_do_not() -> 
     [
         (BOMB, "expand to more than"),
         ('{{"" -}}\n' * 100_000, "more than 10000 placeholders"),
-        ("{{or" + ' ""' * 100_000 + "}}", "too many or too long"),
+        ("{{or" + ' ""' * 100_000 + "}}", "too many placeholders, or they are too long"),
         ("x" * 400_000 + '{{secret "password"}}{{config "settings"}}' * 20, "expand to more than"),
     ],
     ids=["joins", "placeholders", "operands", "includes itself"],

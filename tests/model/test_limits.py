@@ -85,7 +85,7 @@ def make_spec_with_mounts(count: int, target: str = "/m{}") -> ServiceSpec:
 def test_list_is_accepted_at_its_limit_and_rejected_above_it(make: object, most: int, what: str) -> None:
     assert find_spec_problems(make(most)) == []  # type: ignore[operator]
     too_long = make(most + 1)  # type: ignore[operator]
-    assert find_spec_problems(too_long) == [f"the service has {most + 1} {what}; {most} are allowed"]
+    assert find_spec_problems(too_long) == [f"the service has {most + 1} {what}; at most {most} are allowed"]
 
 
 def test_only_the_first_of_many_problems_are_reported() -> None:
@@ -134,7 +134,7 @@ def test_validating_a_deep_path_takes_linear_memory() -> None:
     """Validation used to build a string for each parent directory, which took 250 GB for this path."""
     deep = make_spec(ContainerSpec("a", mounts=(Mount("/a" * 500_000, "/b", MountType.BIND),)))
     (wrong,) = find_spec_problems(deep)
-    assert wrong.endswith("has 1000000 characters; no name, path or option may exceed 4096")
+    assert wrong.endswith("has 1000000 characters; no name, path or option may exceed 4096 characters")
     (wrong,) = find_spec_problems(make_spec(ContainerSpec("a", mounts=(Mount("/a" * 2048, "/b", MountType.BIND),))))
     assert wrong.endswith("a path may have at most 4095 characters")
 

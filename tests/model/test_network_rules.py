@@ -47,7 +47,7 @@ def test_networks_require_a_container_with_its_own_network_namespace() -> None:
     ]
     host = ContainerSpec("nginx", network=NetworkMode.HOST)
     assert list_problems(back, runtime=host) == [
-        "a container on the host network cannot join other networks: remove one or the other"
+        "a container on the host network cannot join other networks: remove either the host network or the other networks"
     ]
 
 
@@ -58,10 +58,12 @@ def test_duplicate_network_is_rejected_ignoring_case() -> None:
 def test_number_of_networks_and_aliases_is_limited() -> None:
     networks = [NetworkAttachment(f"n{number}") for number in range(NETWORKS_PER_TASK_MAX + 1)]
     assert list_problems(*networks[1:]) == []
-    assert list_problems(*networks) == ["a task is attached to 17 networks; 16 are allowed"]
+    assert list_problems(*networks) == ["a task is attached to 17 networks; at most 16 are allowed"]
     names = tuple(f"a{number}" for number in range(ALIASES_MAX + 1))
     assert list_problems(NetworkAttachment("back", names[1:])) == []
-    assert list_problems(NetworkAttachment("back", names)) == ["network back: 17 aliases; 16 are allowed"]
+    assert list_problems(NetworkAttachment("back", names)) == [
+        "the service has 17 aliases on network back; at most 16 are allowed"
+    ]
 
 
 def test_port_on_several_addresses_and_custom_dns_are_accepted() -> None:

@@ -53,7 +53,9 @@ def test_file_size_must_be_between_one_byte_and_the_swarmkit_limit(kind: FileKin
     assert most == {SECRET: 511_999, CONFIG: 1_023_999}[kind]
     assert find_file_problems(kind, "a", b"x") == find_file_problems(kind, "a", bytes(most)) == []
     assert find_file_problems(kind, "a", b"") == [f"{kind} a is empty; it must have at least one byte"]
-    assert find_file_problems(kind, "a", bytes(most + 1)) == [f"{kind} a has {most + 1} bytes; {most} are allowed"]
+    assert find_file_problems(kind, "a", bytes(most + 1)) == [
+        f"{kind} a has {most + 1} bytes; at most {most} are allowed"
+    ]
 
 
 @pytest.mark.parametrize("name", ["a", "DB-password", "tls.crt", "a_b.c-d", "9", "n" * 64])
@@ -65,7 +67,7 @@ def test_valid_name_is_accepted(name: str) -> None:
     ("name", "words"),
     [
         ("", "a secret needs a name"),
-        ("n" * 65, "has 65 characters; 64 are allowed"),
+        ("n" * 65, "has 65 characters; at most 64 are allowed"),
         (".hidden", "beginning and ending with a letter or digit"),
         ("a-", "is not allowed"),
         ("a/b", "use letters, digits, '-', '_' and '.'"),
@@ -118,44 +120,48 @@ def test_target_that_is_not_a_file_path_is_rejected(target: str) -> None:
 @pytest.mark.parametrize("target", ["a/b", "/a", "..", ".", "a\0b"])
 def test_outside_of_containers_a_target_is_a_plain_name(target: str) -> None:
     [text] = list_problems(PROCESS, make_config_use(target=target))
-    assert "outside of containers it must be a plain name" in text
+    assert "a task that is not a container needs a plain file name" in text
 
 
 @pytest.mark.parametrize(
     ("runtime", "files", "words"),
     [
-        (PROCESS, (make_secret_use("a"), make_secret_use("b", target="a")), "secret b: /secrets/a is taken"),
-        (PROCESS, (make_secret_use("a"), make_secret_use("a")), "secret a: /secrets/a is taken"),
+        (
+            PROCESS,
+            (make_secret_use("a"), make_secret_use("b", target="a")),
+            "secret b: target /secrets/a is already used",
+        ),
+        (PROCESS, (make_secret_use("a"), make_secret_use("a")), "secret a: target /secrets/a is already used"),
         (
             CONTAINER,
             (make_secret_use("a"), make_config_use("b", target="/run/secrets/a")),
-            "config b: /run/secrets/a is taken",
+            "config b: target /run/secrets/a is already used",
         ),
         (
             make_container_with_mounts("/etc/app/"),
             (make_config_use(target="/etc/app"),),
-            "config conf: /etc/app is taken by another file or mount",
+            "config conf: target /etc/app is already used by another file or mount",
         ),
         (
             make_container_with_mounts("/etc/app/data"),
             (make_config_use(target="/etc/app"),),
-            "config conf: /etc/app is a directory",
+            "config conf: target /etc/app is a parent directory",
         ),
         (
             CONTAINER,
             (make_config_use("b", target="/etc/a"), make_config_use("a", target="/etc/a/b")),
-            "config b: /etc/a is a directory",
+            "config b: target /etc/a is a parent directory",
         ),
         (
             CONTAINER,
             (make_config_use("a", target="/etc/a/b"), make_config_use("b", target="/etc/a")),
-            "config b: /etc/a is a directory",
+            "config b: target /etc/a is a parent directory",
         ),
     ],
 )
 def test_conflicting_targets_are_rejected(runtime: RuntimeSpec, files: tuple[FileReference, ...], words: str) -> None:
     [text] = list_problems(runtime, *files)
-    assert text.startswith(words) and text.endswith("give it another target")
+    assert text.startswith(words) and text.endswith("choose another target")
 
 
 def test_targets_inside_a_mount_or_next_to_each_other_are_accepted() -> None:
@@ -191,7 +197,7 @@ def test_invalid_owner_or_mode_is_rejected(runtime: RuntimeSpec, use: FileRefere
 def test_a_task_gets_a_bounded_number_of_files() -> None:
     uses = [make_secret_use(f"s{number}") for number in range(FILES_PER_TASK_MAX + 1)]
     assert list_problems(CONTAINER, *uses[1:]) == []
-    assert list_problems(CONTAINER, *uses) == ["a task has 257 secrets and configs; 256 are allowed"]
+    assert list_problems(CONTAINER, *uses) == ["a task has 257 secrets and configs; at most 256 are allowed"]
 
 
 def test_service_validation_includes_the_file_rules() -> None:

@@ -104,7 +104,7 @@ def test_rollback_target_version_is_protected_until_the_update_ends(
     assert apply(store, *build_update_transaction(store, "s", make_spec("web", 3), state)) is None
     refusal = apply(store, Delete(Kind.FILE, "secret/key.2"))
     if needed:
-        assert refusal.text == "version 2 of secret key is used by service web until its update is over"
+        assert refusal.text == "version 2 of secret key is used by service web until the service's update finishes"
     else:
         assert refusal is None
         assert [it.text for it in find_missing_references(store, store.revision("s", 1).spec.task)] == [

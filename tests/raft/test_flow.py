@@ -47,11 +47,11 @@ def test_uncommitted_entries_of_earlier_terms_count_toward_the_limit() -> None:
     config = CONFIG.__class__(election_ticks=10, heartbeat_ticks=2, uncommitted_bytes_max=120)
     lab = Lab(entries=[entry(2, 1, b"x" * 90)], config=config)
     lab.become_leader()
-    with pytest.raises(Overloaded, match="90 proposed bytes"):
+    with pytest.raises(Overloaded, match="90 bytes of proposals"):
         lab.raft.propose(b"x" * 90)
     lab.settle()
     lab.raft.propose(b"x" * 90)
-    with pytest.raises(Overloaded, match="90 proposed bytes"):
+    with pytest.raises(Overloaded, match="90 bytes of proposals"):
         lab.raft.propose(b"x" * 90)
 
 

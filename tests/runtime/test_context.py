@@ -218,7 +218,7 @@ async def test_cycle_of_blocked_tells_raises_would_deadlock(autojump_clock: Any)
     async with open_scope("test") as scope:
         one = await scope.start("one", Chatty)
         two = await scope.start("two", Chatty)
-        with pytest.raises(WouldDeadlock, match="tell from a job, or offer"):
+        with pytest.raises(WouldDeadlock, match="`tell` from a background job, or use `offer`"):
             await one.ask(Fill(one), timeout_s=10)
         results: list[str] = []
 

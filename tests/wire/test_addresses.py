@@ -30,7 +30,7 @@ def test_web_address_defaults_to_loopback_host(text: str, address: str) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("0", "'0' has no port: choose one from 1 to 65535"),
+        ("0", "'0' has no port: choose a port from 1 to 65535"),
         ("here:0", "'here:0' has no port"),
         ("65536", "is not an address"),
         ("here", "is not an address"),

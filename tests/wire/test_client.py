@@ -372,7 +372,7 @@ async def test_stale_socket_is_replaced_but_live_socket_is_not(path: str) -> Non
     left.bind(path)
     left.close()
     async with daemon(path) as (node, _):
-        with pytest.raises(DialError, match="another swarm daemon answers"):
+        with pytest.raises(DialError, match="another swarm daemon is already listening"):
             await node.scope.start("second", lambda: LocalSocketGateway(path, node.links))
     Path(path).write_text("precious")  # noqa: ASYNC240
     async with open_node(MemoryNetwork(), "m1", PeerRole.MANAGER) as node:

@@ -117,7 +117,7 @@ def test_external_ca_cross_signs_new_root() -> None:
     assert pki.verify_chain(moved, ROOT, NOW).node_id == "n"
     third = pki.create_root_certificate(OTHER_KEY, SERIAL, NOW)
     for certificate, why in (
-        (ROOT, "name and key"),
+        (ROOT, "subject and public key"),
         (NEW, "current root"),
         (cross_sign(NEW, third, OTHER_KEY, SERIAL), "current root"),
     ):

@@ -70,7 +70,7 @@ def find_subnet_problem(text: str) -> str | None:
     if not SUBNET_PREFIX_LENGTH_MIN <= subnet.prefixlen <= SUBNET_PREFIX_LENGTH_MAX:
         return (
             f"the prefix length of subnet {subnet} must be between /{SUBNET_PREFIX_LENGTH_MIN} and /{SUBNET_PREFIX_LENGTH_MAX}; "
-            f"/{DEFAULT_SUBNET_PREFIX_LENGTH} is usual"
+            f"the default is /{DEFAULT_SUBNET_PREFIX_LENGTH}"
         )
     return None
 
@@ -80,14 +80,14 @@ def split_by_family(subnets: Iterable[str]) -> tuple[str, str]:
 
     Raises `ValueError` if there are two different subnets of the same family.
     """
-    found: dict[bool, str] = {}
+    subnet_by_family: dict[bool, str] = {}
     for subnet in subnets:
-        if found.setdefault(is_ipv6(subnet), subnet) != subnet:
+        if subnet_by_family.setdefault(is_ipv6(subnet), subnet) != subnet:
             family = "IPv6" if is_ipv6(subnet) else "IPv4"
             raise ValueError(
-                f"a network can have only one {family} subnet, but got {found[is_ipv6(subnet)]} and {subnet}"
+                f"a network can have only one {family} subnet, but got {subnet_by_family[is_ipv6(subnet)]} and {subnet}"
             )
-    return found.get(False, ""), found.get(True, "")
+    return subnet_by_family.get(False, ""), subnet_by_family.get(True, "")
 
 
 def find_free_subnet(cluster_id: ClusterId, network_number: int, used_subnets: Iterable[str]) -> str | None:

@@ -204,9 +204,12 @@ def find_subnet_problem(text: str) -> str | None:
     except ValueError as error:
         return f"invalid subnet {text!r}: {error}"
     if _has_special_addresses(subnet):
-        return f"subnet {subnet} contains addresses that containers cannot use; choose one like 10.8.0.0/16"
+        return f"subnet {subnet} contains addresses that containers cannot use; choose a subnet such as 10.8.0.0/16"
     if subnet.prefixlen > SUBNET_PREFIX_LENGTH_MAX:
-        return f"subnet {subnet} is too small: each node needs its own addresses; /{SUBNET_PREFIX_LENGTH_MAX} is the smallest"
+        return (
+            f"subnet {subnet} is too small to give each node its own addresses; the smallest allowed subnet is "
+            f"/{SUBNET_PREFIX_LENGTH_MAX}"
+        )
     return None
 
 
@@ -263,9 +266,9 @@ def find_pool_problem(text: str, prefix: int) -> str | None:
     except ValueError as error:
         return f"invalid address pool {text!r}: {error}"
     if _has_special_addresses(pool):
-        return f"address pool {pool} contains addresses that containers cannot use; choose one like 10.20.0.0/16"
+        return f"address pool {pool} contains addresses that containers cannot use; choose a pool such as 10.20.0.0/16"
     if pool.prefixlen > (prefix or CUSTOM_POOL_PREFIX):
-        return f"address pool {pool} is smaller than one subnet of /{prefix or CUSTOM_POOL_PREFIX}"
+        return f"address pool {pool} is too small to hold a /{prefix or CUSTOM_POOL_PREFIX} subnet"
     return None
 
 

@@ -171,14 +171,14 @@ def _unpack_tables(data: bytes, types: dict[int, type]) -> tuple[Any, list[tuple
 
 
 def _decode_table(table: list[Any], types: dict[int, type]) -> list[Any]:
-    code, second = table[0], table[1]
+    code, rows_or_count = table[0], table[1]
     if code not in types:
         raise CodecError(f"change code {_describe_without_secrets(code)} is not known to this version")
-    if isinstance(second, list):
-        return list(map(get_decoder(types[code]), second))
-    if type(second) is not int or not 0 < second <= TABLE_ROWS_MAX:
-        raise CodecError(f"invalid row count for a table: {_describe_without_secrets(second)}")
-    return get_column_codec(types[code]).decode(table[2], second)
+    if isinstance(rows_or_count, list):
+        return list(map(get_decoder(types[code]), rows_or_count))
+    if type(rows_or_count) is not int or not 0 < rows_or_count <= TABLE_ROWS_MAX:
+        raise CodecError(f"invalid row count for a table: {_describe_without_secrets(rows_or_count)}")
+    return get_column_codec(types[code]).decode(table[2], rows_or_count)
 
 
 def _describe_without_secrets(value: object) -> str:

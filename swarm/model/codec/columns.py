@@ -94,7 +94,7 @@ class ColumnCodec:
     def decode_form(self, form: Any, column: list[Any], count: int) -> list[Any]:
         """Decode a column in any encoding other than `SAME` (all values are equal) and `FEW` (dictionary-encoded)."""
         if form != VALUES or len(column) != 2 or not isinstance(column[1], list):
-            raise CodecError(f"a column of {self.type} has the unknown form {form!r}")
+            raise CodecError(f"a column of {self.type} has the unknown encoding {form!r}")
         decode = self._decode
         return [decode(value) for value in column[1]]
 
@@ -192,7 +192,7 @@ def _pack_indexes(indexes: list[int], distinct_count: int) -> bytes:
 
 def _unpack_indexes(packed: Any, count: int) -> Sequence[int]:
     if not isinstance(packed, bytes) or not count or len(packed) not in (count, 2 * count, 4 * count):
-        raise CodecError(f"the indexes of a column of {count} values are corrupt")
+        raise CodecError(f"a dictionary-encoded column of {count} values has corrupt indexes")
     width = len(packed) // count
     if width == 1:
         return packed

@@ -132,7 +132,9 @@ def _make_union_decoder(type: Any) -> Callable[[Any, Any], Any]:
         if value is None and optional:
             return None
         if not isinstance(value, list) or not value or not isinstance(value[0], (int, str)) or value[0] not in entries:
-            raise CodecError(f"expected a list that begins with one of the tags {list(entries)} of {type}")
+            raise CodecError(
+                f"cannot decode {type}: expected a list that begins with one of the union tags {list(entries)}"
+            )
         cls, hook = entries[value[0]]
         return hook(value[1:], cls)
 

@@ -94,11 +94,11 @@ def _generate_field_expression(
     cls: type[Any], i: int, field: attrs.Attribute[Any], scope: dict[str, Any], get_hook: GetHook
 ) -> str:
     kind = unwrap_newtype(field.type)
-    where = repr(f"{cls.__name__}.{field.name}")
+    field_label = repr(f"{cls.__name__}.{field.name}")
     if kind in _EXACT_MATCH_TYPES:
-        return f"(v if type(v := values[{i}]) is {kind.__name__} else wrong({where}, {kind.__name__}, v))"
+        return f"(v if type(v := values[{i}]) is {kind.__name__} else wrong({field_label}, {kind.__name__}, v))"
     if kind is float:
-        return f"(v if type(v := values[{i}]) is float else float(v) if type(v) is int else wrong({where}, float, v))"
+        return f"(v if type(v := values[{i}]) is float else float(v) if type(v) is int else wrong({field_label}, float, v))"
     scope[f"hook{i}"] = get_hook(field.type)
     scope[f"type{i}"] = field.type
     return f"hook{i}(values[{i}], type{i})"

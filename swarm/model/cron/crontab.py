@@ -96,17 +96,18 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
     words = CRON_NICKNAMES.get(text.strip().lower(), text).lower().split()
     if words and words[0].startswith("@"):
         raise ValueError(
-            f"{quote_input(text)} is not known: use one of {', '.join(CRON_NICKNAMES)}, or five fields as in '0 3 * * *'"
+            f"{quote_input(text)} is not a predefined schedule: use one of {', '.join(CRON_NICKNAMES)}, or five "
+            "fields as in '0 3 * * *'"
         )
     if len(words) == len(_CRON_FIELDS) + 1:
         raise ValueError(
-            f"{quote_input(text)} has six fields: seconds are not supported, because a run takes time to start; "
+            f"{quote_input(text)} has six fields: seconds are not supported, because a job takes time to start; "
             "omit the first field"
         )
     if len(words) != len(_CRON_FIELDS):
         raise ValueError(
             f"{quote_input(text)} has {len(words)} fields; "
-            "expected minute, hour, day of the month, month and day of the week: '0 3 * * *'"
+            "expected minute, hour, day of the month, month and day of the week, as in '0 3 * * *'"
         )
     found = [_parse_cron_field(field, word, service_name) for field, word in zip(_CRON_FIELDS, words, strict=True)]
     minutes, hours, days, months, weekdays = found
@@ -139,13 +140,15 @@ def _parse_cron_field(field: _CronField, word: str, service_name: str) -> frozen
             high = field.spread_to if spread_to is None else _parse_cron_value(field, spread_to)
             span = min(step or high - low + 1, high - low + 1)
             if end is not None or span < 1:
-                raise ValueError(f"{field.name} {quote_input(part)} is not a range: write H, H(0-29) or H/15")
+                raise ValueError(
+                    f"{field.name} {quote_input(part)} is not a valid hashed value: write H, H(0-29) or H/15"
+                )
             first, last = low + crc32(f"{field.name}/{service_name.lower()}".encode()) % span, high if step else None
         elif begin in ("*", "?"):
             # A wildcard, optionally with a step.
             if end is not None:
                 raise ValueError(
-                    f"{field.name} {quote_input(part)} is not a range: write {field.first}-{truncate_input(end)}"
+                    f"{field.name} {quote_input(part)} is not a valid range: write {field.first}-{truncate_input(end)}"
                 )
             first, last = field.first, field.end
         else:
@@ -157,7 +160,8 @@ def _parse_cron_field(field: _CronField, word: str, service_name: str) -> frozen
                 last = 7
         if last is not None and last < first:
             raise ValueError(
-                f"{field.name} {quote_input(part)} goes backwards: use two ranges, {first}-{field.last},{field.first}-{last}"
+                f"{field.name} {quote_input(part)} is a descending range: split it into two ranges, as in "
+                f"{first}-{field.last},{field.first}-{last}"
             )
         found.update(range(first, (first if last is None else last) + 1, step or 1))
     return frozenset(found)

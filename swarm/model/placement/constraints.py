@@ -119,8 +119,10 @@ def find_key_problem(constraint: Constraint) -> str | None:
         return None
     if _strip_prefix(NODE_LABEL_PREFIX, key) is not None or _strip_prefix(ENGINE_LABEL_PREFIX, key) is not None:
         return None
-    known = ", ".join([*_NODE_ATTRIBUTE_GETTERS, "node.ip", f"{NODE_LABEL_PREFIX}NAME", f"{ENGINE_LABEL_PREFIX}NAME"])
-    return f"constraint {quote_input(constraint.text)}: {quote_input(key)} is not known; valid keys are {known}"
+    valid_keys = ", ".join(
+        [*_NODE_ATTRIBUTE_GETTERS, "node.ip", f"{NODE_LABEL_PREFIX}NAME", f"{ENGINE_LABEL_PREFIX}NAME"]
+    )
+    return f"constraint {quote_input(constraint.text)}: unknown key {quote_input(key)}; valid keys are {valid_keys}"
 
 
 def find_label_problem(name: str, value: str) -> str | None:

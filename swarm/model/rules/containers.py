@@ -85,9 +85,9 @@ def find_engine_problems(container: ContainerSpec) -> Iterator[str]:
     if len(container.hostname) > HOSTNAME_LENGTH_MAX and "{{" not in container.hostname:
         yield f"host name {quote_input(container.hostname)} is longer than {HOSTNAME_LENGTH_MAX} characters"
     arguments = [("argument", text) for text in (*container.command, *container.args)]
-    for what, text in (*arguments, ("directory", container.dir), ("user", container.user)):
+    for field_name, text in (*arguments, ("directory", container.dir), ("user", container.user)):
         if "\0" in text:
-            yield f"{what} {quote_input(text)} contains a null character, which cannot be passed to a program"
+            yield f"{field_name} {quote_input(text)} contains a null character, which cannot be passed to a program"
     yield from _check_mounts(container.mounts)
     for entry in (entry for line in container.hosts for entry in parse_host_entries(line)):
         name, _, address = entry.partition(":")
@@ -95,8 +95,10 @@ def find_engine_problems(container: ContainerSpec) -> Iterator[str]:
             yield f"host {quote_input(entry)} has no IP address: write NAME:IP, as in db:10.0.0.5"
     for name in (*container.cap_add, *container.cap_drop):
         if normalize_capability(name) not in CAPABILITY_NAMES:
-            near = get_close_matches(normalize_capability(name), CAPABILITY_NAMES, 1)
-            yield f"there is no capability {quote_input(name)}" + (f"; did you mean {near[0]}?" if near else "")
+            suggestions = get_close_matches(normalize_capability(name), CAPABILITY_NAMES, 1)
+            yield f"unknown capability {quote_input(name)}" + (
+                f"; did you mean {suggestions[0]}?" if suggestions else ""
+            )
     for name in container.sysctls:
         yield from _check_sysctl(name, container.network)
     for text in container.ulimits:
@@ -114,33 +116,33 @@ def find_engine_problems(container: ContainerSpec) -> Iterator[str]:
 
 def _check_isolation(container: ContainerSpec) -> Iterator[str]:
     isolation = container.isolation
-    for name, known in _NAMESPACE_MODES.items():
-        value = getattr(isolation, name)
-        if value and value not in known:
-            yield f"{name} mode is {quote_input(value)}; it must be {' or '.join(known)}"
+    for namespace, valid_modes in _NAMESPACE_MODES.items():
+        value = getattr(isolation, namespace)
+        if value and value not in valid_modes:
+            yield f"{namespace} mode is {quote_input(value)}; it must be {' or '.join(valid_modes)}"
     if isolation.uts and container.hostname:
         yield f"a container that shares its node's host name cannot have the host name {quote_input(container.hostname)}"
     if isolation.runtime and not _RUNTIME_NAME_PATTERN.match(isolation.runtime):
-        yield f"runtime {quote_input(isolation.runtime)} is not a valid name, such as runsc"
+        yield f"runtime {quote_input(isolation.runtime)} is not a valid name; use a runtime name such as runsc"
     if isolation.network_of:
         yield from _check_shared_network(container)
     if isolation.gpus and not _GPUS_PATTERN.match(isolation.gpus):
-        yield f"gpus is {quote_input(isolation.gpus)}; write all, a number, or device=ID,ID"
+        yield f"invalid GPU request {quote_input(isolation.gpus)}: expected `all`, a number, or `device=ID,ID`"
 
 
 def _check_shared_network(container: ContainerSpec) -> Iterator[str]:
     """Yield a message for each setting that conflicts with sharing another container's network, or with having no network."""
-    wanted = container.isolation.network_of
-    kind, _, name = wanted.partition(":")
-    if wanted != "none" and (kind not in ("container", "service") or not name):
-        yield f"invalid network mode {quote_input(wanted)}; write none, container:NAME or service:NAME"
+    network_mode = container.isolation.network_of
+    kind, _, name = network_mode.partition(":")
+    if network_mode != "none" and (kind not in ("container", "service") or not name):
+        yield f"invalid network mode {quote_input(network_mode)}; write none, container:NAME or service:NAME"
     if container.network is NetworkMode.HOST:
         yield "a container on the host network cannot also share another container's network"
-    if wanted != "none":
-        own = {"host name": container.hostname, "name servers": container.dns, "hosts": container.hosts}
-        for what in (what for what, value in own.items() if value):
+    if network_mode != "none":
+        network_settings = {"host name": container.hostname, "name servers": container.dns, "hosts": container.hosts}
+        for setting in (setting for setting, value in network_settings.items() if value):
             yield (
-                f"a container that shares another container's network has no {what} of its own: set this on the "
+                f"a container that shares another container's network cannot have its own {setting}: set the {setting} on the "
                 "other container"
             )
 
@@ -150,9 +152,9 @@ def find_log_driver_problems(driver: LogDriver) -> Iterator[str]:
     known = _LOG_OPTIONS_BY_DRIVER.get(driver.name, "").split()
     for name, value in driver.options.items() if known else ():
         if name not in known:
-            near = get_close_matches(name, known, 1)
+            suggestions = get_close_matches(name, known, 1)
             yield f"log driver {driver.name} has no option {quote_input(name)}" + (
-                f"; did you mean {near[0]}?" if near else ""
+                f"; did you mean {suggestions[0]}?" if suggestions else ""
             )
         elif name == "max-file" and not re.fullmatch(r"0*[1-9][0-9]*", value):
             yield f"log option max-file is {quote_input(value)}; it must be a number of 1 or more"
@@ -171,7 +173,7 @@ def _check_mounts(mounts: tuple[Mount, ...]) -> Iterator[str]:
         if not mount.target.startswith("/"):
             yield f"mount target {quote_input(mount.target)} is not an absolute path"
         elif normalize_path(mount.target) == "/":
-            yield "a mount cannot replace the container's root directory; give it another target"
+            yield "a mount cannot replace the container's root directory; choose another target"
         yield from (f"mount {truncate_input(mount.target)}: {problem}" for problem in _check_mount_source(mount))
 
 
@@ -197,19 +199,22 @@ def _check_mount_source(mount: Mount) -> Iterator[str]:
         yield f"a subpath may have at most {PATH_LENGTH_MAX} characters"
     for option in mount.options:
         if not (_TMPFS_OPTION_PATTERN.match(option) if mount.type is MountType.TMPFS else option in known):
-            yield f"there is no option {quote_input(option)} for a {mount.type} mount"
+            yield f"option {quote_input(option)} is not valid for a {mount.type} mount"
 
 
 def _check_tmpfs(mount: Mount) -> Iterator[str]:
     if mount.source:
         yield f"a tmpfs mount cannot have a source, but got {quote_input(mount.source)}"
     if min(mount.tmpfs_size_bytes, mount.tmpfs_mode) < 0:
-        yield "size and mode of a tmpfs cannot be negative"
+        yield "the size and mode of a tmpfs mount cannot be negative"
     elif mount.tmpfs_mode > TMPFS_MODE_MAX:
-        yield f"mode {truncate_input(f'{mount.tmpfs_mode:o}')} is too large: write it in octal, as in 1777"
+        yield f"tmpfs mode {truncate_input(f'{mount.tmpfs_mode:o}')} is too large: write the mode in octal, as in 1777"
     for option in mount.options:
         if re.match(r"[ug]id=[^0-9+]", option):
-            yield f"the ID in {quote_input(option)} must be a number: the kernel does not resolve names"
+            yield (
+                f"the user or group ID in tmpfs option {quote_input(option)} must be a number: the kernel "
+                "does not resolve names"
+            )
 
 
 def find_volume_name_problem(name: str) -> str:
@@ -230,7 +235,7 @@ def _check_sysctl(name: str, network: NetworkMode) -> Iterator[str]:
         hint = (
             "use hostname"
             if dotted == "kernel.hostname"
-            else f"set it on the nodes, as in sysctl -w {truncate_input(name)}=VALUE"
+            else f"set it on the nodes with `sysctl -w {truncate_input(name)}=VALUE`"
         )
         yield f"sysctl {quote_input(name)} is not namespaced, so it cannot be set for a container: {hint}"
     elif dotted.startswith("net.") and network is NetworkMode.HOST:

@@ -154,7 +154,7 @@ def _find_exceeded_limits(spec: ServiceSpec) -> Iterator[_ExceededLimit]:
     yield from _check_item_count("characters in names, paths and options", parsed_total, TOTAL_TEXT_LENGTH_MAX)
     if total > SPEC_LENGTH_MAX:
         yield _ExceededLimit(
-            "size", total, f"the service is too large: it has {total} characters; {SPEC_LENGTH_MAX} are allowed"
+            "size", total, f"the service is too large: it has {total} characters; at most {SPEC_LENGTH_MAX} are allowed"
         )
 
     if isinstance(spec.task.runtime, ContainerSpec):
@@ -170,7 +170,7 @@ def _check_item_count(
     item_name: str, count: int, limit: int, prefix: str = "the service has"
 ) -> Iterator[_ExceededLimit]:
     if count > limit:
-        yield _ExceededLimit(item_name, count, f"{prefix} {count} {item_name}; {limit} are allowed")
+        yield _ExceededLimit(item_name, count, f"{prefix} {count} {item_name}; at most {limit} are allowed")
 
 
 def _check_string_lengths(field: str, texts: Collection[str]) -> Iterator[_ExceededLimit]:
@@ -178,7 +178,7 @@ def _check_string_lengths(field: str, texts: Collection[str]) -> Iterator[_Excee
         if len(text) > TEXT_LENGTH_MAX:
             problem = f"{field.replace('_', ' ')} {quote_input(text)} has {len(text)} characters"
             yield _ExceededLimit(
-                (field, text), len(text), f"{problem}; no name, path or option may exceed {TEXT_LENGTH_MAX}"
+                (field, text), len(text), f"{problem}; no name, path or option may exceed {TEXT_LENGTH_MAX} characters"
             )
 
 

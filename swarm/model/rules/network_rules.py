@@ -43,10 +43,10 @@ def find_resolver_problems(container: ContainerSpec) -> Iterator[str]:
             yield f"name server {quote_input(server)} is not an IP address"
     for domain in container.dns_search:
         if domain != "." and not is_host_name(domain.removesuffix(".")):
-            yield f"search domain {quote_input(domain)} is not a domain like corp.example.com"
+            yield f"search domain {quote_input(domain)} is not a valid domain name, such as corp.example.com"
     for option in container.dns_options:
         if not _RESOLVER_OPTION_PATTERN.match(option):
-            yield f"resolver option {quote_input(option)} is not valid: write one like timeout:2"
+            yield f"resolver option {quote_input(option)} is not valid: expected an option such as timeout:2"
 
 
 def find_network_attachment_problems(task: TaskSpec) -> Iterator[str]:
@@ -57,21 +57,21 @@ def find_network_attachment_problems(task: TaskSpec) -> Iterator[str]:
         yield f"only containers can join networks; a {task.runtime_kind} task uses its node's network"
         return
     if task.runtime.network is NetworkMode.HOST:
-        yield "a container on the host network cannot join other networks: remove one or the other"
+        yield "a container on the host network cannot join other networks: remove either the host network or the other networks"
     if task.runtime.isolation.network_of:
         yield (
-            f"a container with {task.runtime.isolation.network_of} as its network cannot join other networks: "
-            "remove one or the other"
+            f"a container with network mode {task.runtime.isolation.network_of} cannot join other networks: "
+            "remove either the network mode or the other networks"
         )
     if len(task.networks) > NETWORKS_PER_TASK_MAX:
-        yield f"a task is attached to {len(task.networks)} networks; {NETWORKS_PER_TASK_MAX} are allowed"
+        yield f"a task is attached to {len(task.networks)} networks; at most {NETWORKS_PER_TASK_MAX} are allowed"
         return
     seen: set[str] = set()
-    for use in task.networks:
-        if make_network_key(use.name) in seen:
-            yield f"network {truncate_input(use.name)} is listed twice"
-        seen.add(make_network_key(use.name))
-        yield from _check_aliases(use)
+    for attachment in task.networks:
+        if make_network_key(attachment.name) in seen:
+            yield f"network {truncate_input(attachment.name)} is listed twice"
+        seen.add(make_network_key(attachment.name))
+        yield from _check_aliases(attachment)
 
 
 def is_host_name(text: str) -> bool:
@@ -81,7 +81,10 @@ def is_host_name(text: str) -> bool:
 
 def _check_aliases(attachment: NetworkAttachment) -> Iterator[str]:
     if len(attachment.aliases) > ALIASES_MAX:
-        yield f"network {truncate_input(attachment.name)}: {len(attachment.aliases)} aliases; {ALIASES_MAX} are allowed"
+        yield (
+            f"the service has {len(attachment.aliases)} aliases on network {truncate_input(attachment.name)}; at "
+            f"most {ALIASES_MAX} are allowed"
+        )
         return
     for alias in attachment.aliases:
         if not is_host_name(alias):

@@ -25,16 +25,16 @@ def find_autoscale_problems(spec: ServiceSpec) -> Iterator[str]:
         return
     low, high = rules.replicas_min, rules.replicas_max
     if not 1 <= low <= high:
-        yield f"autoscale is {low}..{high}; write two numbers of 1 or more, the smaller one first, as in 2..10"
+        yield f"the autoscale range {low}..{high} is invalid: write two numbers of 1 or more, the smaller one first, as in 2..10"
     elif high > TASKS_PER_SERVICE_MAX:
-        yield f"autoscale is {low}..{high}; a service may have at most {TASKS_PER_SERVICE_MAX} replicas"
+        yield f"the autoscale range {low}..{high} is too high: a service may have at most {TASKS_PER_SERVICE_MAX} replicas"
     if 1 <= low <= high and not low <= spec.mode.replicas <= high:
         yield (
-            f"replicas is {spec.mode.replicas}, but the service autoscales between {low} and {high}: choose a "
-            "number in that range, or change the bounds (--autoscale MIN..MAX, or off)"
+            f"the replica count is {spec.mode.replicas}, but the service autoscales between {low} and {high}: choose a "
+            "number in that range, or change the bounds with `--autoscale MIN..MAX`, or use `--autoscale off`"
         )
     if not rules.metrics:
-        yield "autoscale needs a metric: add --autoscale-on cpu=70%, for example"
+        yield "autoscale needs a metric: add one, as in `--autoscale-on cpu=70%`"
     for metric in rules.metrics:
         yield from _check_metric(metric)
 
@@ -54,7 +54,7 @@ def _check_metric(metric: ScaleMetric) -> Iterator[str]:
         if not is_url:
             yield f"autoscale on url: {quote_input(metric.source)} is not a URL that begins with http:// or https://"
     elif metric.measure not in UTILIZATION_METRICS and not metric.source.strip():
-        yield f"autoscale on {name}: the command is missing, as in {name}='wc -l </tmp/queue'=100"
+        yield f"autoscale on {name}: the command is missing; specify one, as in `{name}='wc -l </tmp/queue'=100`"
 
 
 def find_at_most_one_problems(spec: ServiceSpec) -> Iterator[str]:
@@ -62,9 +62,15 @@ def find_at_most_one_problems(spec: ServiceSpec) -> Iterator[str]:
     if not spec.at_most_one:
         return
     if not isinstance(spec.mode, Replicated):
-        yield "at-most-one requires a replicated service"
+        yield "the at-most-one option requires a replicated service"
     if isinstance(spec.task.runtime, GenericSpec):
-        yield "at-most-one requires a process or container task: other executors cannot guarantee that only one task runs"
-    for what, config in (("update", spec.update), ("rollback", spec.rollback)):
+        yield (
+            "the at-most-one option requires a process or container task: other executors cannot guarantee "
+            "that only one task runs"
+        )
+    for config_name, config in (("update", spec.update), ("rollback", spec.rollback)):
         if config is not None and config.order is UpdateOrder.START_FIRST:
-            yield f"{what} order start-first runs two tasks at a time, which at-most-one rules out; use stop-first"
+            yield (
+                f"{config_name} order start-first runs two tasks at a time, which conflicts with the at-most-one "
+                "option; use stop-first"
+            )

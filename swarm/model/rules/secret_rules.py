@@ -51,27 +51,27 @@ def find_file_problems(kind: FileKind, name: str, data: bytes, driver: str = "")
     elif not data:
         errors.append(f"{kind.value} {name} is empty; it must have at least one byte")
     elif len(data) > FILE_BYTES_MAX[kind]:
-        errors.append(f"{kind.value} {name} has {len(data)} bytes; {FILE_BYTES_MAX[kind]} are allowed")
+        errors.append(f"{kind.value} {name} has {len(data)} bytes; at most {FILE_BYTES_MAX[kind]} are allowed")
     return errors
 
 
 def find_file_reference_problems(task: TaskSpec) -> Iterator[str]:
     """Yield a message for each problem with a task's secret and config references."""
     if len(task.files) > FILES_PER_TASK_MAX:
-        yield f"a task has {len(task.files)} secrets and configs; {FILES_PER_TASK_MAX} are allowed"
+        yield f"a task has {len(task.files)} secrets and configs; at most {FILES_PER_TASK_MAX} are allowed"
         return
     container = task.runtime if isinstance(task.runtime, ContainerSpec) else None
-    for use in task.files:
-        what = f"{use.kind.value} {truncate_input(use.name)}"
-        yield from _check_file_name(use.kind, use.name)
-        yield from _check_file_target(what, use, container)
-        if use.mode is not None and not 0 <= use.mode <= FILE_MODE_MAX:
-            yield f"{what}: mode {use.mode:o} must be between 0 and 1777"
-        for field, id in (("uid", use.uid), ("gid", use.gid)):
+    for reference in task.files:
+        file_label = f"{reference.kind.value} {truncate_input(reference.name)}"
+        yield from _check_file_name(reference.kind, reference.name)
+        yield from _check_file_target(file_label, reference, container)
+        if reference.mode is not None and not 0 <= reference.mode <= FILE_MODE_MAX:
+            yield f"{file_label}: mode {reference.mode:o} must be between 0 and 1777"
+        for field, id in (("uid", reference.uid), ("gid", reference.gid)):
             if id is not None and container is None:
-                yield f"{what}: {field} can be set only for containers; a process always owns its files"
+                yield f"{file_label}: {field} can be set only for containers; a process always owns its files"
             elif id is not None and not 0 <= id <= OWNER_ID_MAX:
-                yield f"{what}: {field} {id} must be between 0 and {OWNER_ID_MAX}"
+                yield f"{file_label}: {field} {id} must be between 0 and {OWNER_ID_MAX}"
     yield from _check_path_conflicts(
         task, [] if container is None else [normpath(mount.target) for mount in container.mounts]
     )
@@ -81,19 +81,19 @@ def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
     """Yield a message for each secret or config whose target path conflicts with another path. A path conflicts if it
     is already in use, or if another file or mount is located below it. A file inside a mount is allowed.
     """
-    places = {use: "/" + use.get_relative_path(task.runtime) for use in task.files}
-    paths = sorted((*places.values(), *mounts))
+    path_by_reference = {reference: "/" + reference.get_relative_path(task.runtime) for reference in task.files}
+    paths = sorted((*path_by_reference.values(), *mounts))
     taken = set(mounts)
-    for use in task.files:
-        what, place = f"{use.kind.value} {truncate_input(use.name)}", places[use]
-        if place in taken:
-            yield f"{what}: {truncate_input(place)} is taken by another file or mount; give it another target"
-        elif _is_ancestor_of_any(place, paths):
+    for reference in task.files:
+        file_label, path = f"{reference.kind.value} {truncate_input(reference.name)}", path_by_reference[reference]
+        if path in taken:
+            yield f"{file_label}: target {truncate_input(path)} is already used by another file or mount; choose another target"
+        elif _is_ancestor_of_any(path, paths):
             yield (
-                f"{what}: {truncate_input(place)} is a directory, since another file or mount lies below it; "
-                "give it another target"
+                f"{file_label}: target {truncate_input(path)} is a parent directory of another file or mount; "
+                "choose another target"
             )
-        taken.add(place)
+        taken.add(path)
 
 
 def _is_ancestor_of_any(path: str, paths: Sequence[str]) -> bool:
@@ -107,7 +107,7 @@ def _check_file_name(kind: FileKind, name: str) -> Iterator[str]:
     if not name:
         yield f"a {kind.value} needs a name"
     elif len(name) > FILE_NAME_LENGTH_MAX:
-        yield f"{kind.value} name {quote_input(name)} has {len(name)} characters; {FILE_NAME_LENGTH_MAX} are allowed"
+        yield f"{kind.value} name {quote_input(name)} has {len(name)} characters; at most {FILE_NAME_LENGTH_MAX} are allowed"
     elif not _FILE_NAME_PATTERN.match(name):
         allowed = "letters, digits, '-', '_' and '.', beginning and ending with a letter or digit"
         yield f"{kind.value} name {quote_input(name)} is not allowed: use {allowed}"
@@ -117,6 +117,6 @@ def _check_file_target(label: str, reference: FileReference, container: Containe
     target, path = reference.target or reference.name, reference.container_path
     if container is None:
         if "/" in target or "\0" in target or target in (".", ".."):
-            yield f"{label}: target {quote_input(target)} is a path; outside of containers it must be a plain name"
+            yield f"{label}: target {quote_input(target)} is a path; a task that is not a container needs a plain file name"
     elif "\0" in target or target.startswith("//") or path == "/" or normpath(path) != path:
         yield f"{label}: target {quote_input(target)} is not the path of a file: remove '.', '..' and redundant slashes"

@@ -82,7 +82,7 @@ def find_name_problem(name: str, object_kind: str = "service") -> str | None:
     if not name:
         return f"a {object_kind} needs a name"
     if len(name) > NAME_LENGTH_MAX:
-        return f"name {quote_input(name)} has {len(name)} characters; {NAME_LENGTH_MAX} are allowed"
+        return f"name {quote_input(name)} has {len(name)} characters; at most {NAME_LENGTH_MAX} are allowed"
     if not _NAME_PATTERN.match(name):
         return f"name {name!r} is not allowed: use letters, digits, '-' and '_', beginning and ending with a letter or digit"
     return None
@@ -125,7 +125,7 @@ def _check_settings(settings: ClusterSettings) -> Iterator[str]:
         allowed = f"{HEARTBEAT_S_MIN:g} to {HEARTBEAT_S_MAX:g} s"
         yield f"heartbeat period is {settings.heartbeat_period_s:g} s; it must be {allowed}"
     if settings.replace_after_s is not None and settings.replace_after_s < 0:
-        yield f"replace-after is {settings.replace_after_s:g} s; it cannot be negative"
+        yield f"the replace-after delay is {settings.replace_after_s:g} s; it cannot be negative"
     if settings.certificate_expiry_s < CERTIFICATE_EXPIRY_S_MIN:
         yield f"certificate expiry is {settings.certificate_expiry_s:g} s; it must be an hour or more"
     if settings.tunnel_key_expiry_s < TUNNEL_KEY_EXPIRY_S_MIN:
@@ -157,7 +157,7 @@ def _check_service(spec: ServiceSpec) -> Iterator[str]:
             yield from _check_count_in_range("max concurrent", concurrent)
             yield from _check_count_in_range("total completions", total, TASKS_PER_SERVICE_MAX)
     if spec.replace_after_s is not None and spec.replace_after_s < 0:
-        yield f"replace-after is {spec.replace_after_s:g} s; it cannot be negative"
+        yield f"the replace-after delay is {spec.replace_after_s:g} s; it cannot be negative"
     yield from find_autoscale_problems(spec)
     yield from find_at_most_one_problems(spec)
     try:
@@ -213,14 +213,14 @@ def _check_task(task: TaskSpec) -> Iterator[str]:
 
 def _check_process(process: ProcessSpec) -> Iterator[str]:
     if not process.command or not process.command[0]:
-        yield "a process service needs a command: swarm svc create --name NAME -- COMMAND ARG..."
+        yield "a process service needs a command, as in `swarm svc create --name NAME -- COMMAND ARG...`"
     yield from _check_env(process.env)
     yield from _check_stop_settings(process.stop_signal, process.stop_grace_s)
     if process.dir and not process.dir.startswith("/"):
         yield f"directory {quote_input(process.dir)} is not an absolute path"
     if process.health is not None:
         if process.health.test[:1] not in (("CMD",), ("CMD-SHELL",)) or not "".join(process.health.test[1:]):
-            yield "the health check of a process needs a command: add --health-cmd COMMAND"
+            yield "the health check of a process needs a command: add `--health-cmd COMMAND`"
         yield from _check_health(process.health)
 
 
@@ -245,9 +245,9 @@ def _check_health(health: HealthCheck) -> Iterator[str]:
     )
     for field, value in times:
         if value and not value >= 0.001:
-            yield f"health {field} is {value:g} s; it must be 1 ms or more"
+            yield f"health check {field} is {value:g} s; it must be 1 ms or more"
     if health.retries < 0:
-        yield f"health retries is {health.retries}; it must be 0 or more"
+        yield f"the health check retry count is {health.retries}; it must be 0 or more"
 
 
 def _check_env(entries: tuple[str, ...]) -> Iterator[str]:
@@ -278,7 +278,7 @@ def _check_resources(resource_kind: str, resources: Resources, memory_min: int) 
         yield f"memory {resource_kind} is {resources.memory_bytes} bytes; it must be 0 or at least {memory_min >> 20} MiB"
     for generic in resources.generic:
         if not generic.kind or generic.items or generic.amount < 1:
-            yield f"generic resource {quote_input(generic.kind)}: ask for an amount of 1 or more, as in gpu=2"
+            yield f"generic resource {quote_input(generic.kind)}: the requested amount must be 1 or more, as in gpu=2"
 
 
 def _check_not_negative(field: str, seconds: float) -> Iterator[str]:
@@ -289,7 +289,7 @@ def _check_not_negative(field: str, seconds: float) -> Iterator[str]:
 
 def _check_update_configs(spec: ServiceSpec) -> Iterator[str]:
     if isinstance(spec.mode, ReplicatedJob | GlobalJob) and (spec.update or spec.rollback):
-        yield "a job has no rolling update: remove the update and rollback options"
+        yield "jobs do not support rolling updates: remove the update and rollback options"
         return
     for what, config in (("update", spec.update), ("rollback", spec.rollback)):
         if config is not None:
@@ -311,8 +311,8 @@ def _check_ports(spec: ServiceSpec) -> Iterator[str]:
             if not low <= value <= PORT_MAX:
                 yield f"{field} port {value} must be between {low} and {PORT_MAX}"
         if port.mode is PublishMode.INGRESS and port.address:
-            text = f"port {port.published or port.target} is open on every node and cannot be bound to one address"
-            yield f"{text}; add mode=host to open it on the nodes with a task"
+            text = f"port {port.published or port.target} is published on every node and cannot be bound to one address"
+            yield f"{text}; add `mode=host` to publish the port only on the nodes that run a task"
         key = (port.protocol.value, port.published)
         others = seen.setdefault(key, set())
         # A port may be published twice only on different addresses. An empty address means all of them.
@@ -326,24 +326,27 @@ def _check_ports(spec: ServiceSpec) -> Iterator[str]:
 def find_dependency_problems(spec: ServiceSpec) -> Iterator[str]:
     """Yield a message for each problem with the service's start dependencies (`--after`)."""
     seen: set[str] = set()
-    for needed in spec.after:
-        name = needed.service.casefold()
+    for dependency in spec.after:
+        name = dependency.service.casefold()
         if not name:
-            yield "a dependency needs a service name: write --after NAME"
-        elif len(needed.service) > NAME_LENGTH_MAX:
-            yield f"--after {quote_input(needed.service)}: a service name may have at most {NAME_LENGTH_MAX} characters"
+            yield "a dependency needs a service name: write `--after NAME`"
+        elif len(dependency.service) > NAME_LENGTH_MAX:
+            yield f"--after {quote_input(dependency.service)}: a service name may have at most {NAME_LENGTH_MAX} characters"
         elif name == spec.name.casefold():
             yield f"service {spec.name} cannot depend on itself"
         elif name in seen:
             yield (
-                f"service {truncate_input(spec.name)} depends on {quote_input(needed.service)} twice: specify only "
+                f"service {truncate_input(spec.name)} depends on {quote_input(dependency.service)} twice: specify only "
                 "one condition"
             )
         seen.add(name)
-        if needed.healthy and needed.condition is not StartCondition.HEALTHY:
-            yield f"{quote_input(needed.service)}: a task count is only valid with the condition healthy"
-        if not 0 <= needed.healthy <= TASKS_PER_SERVICE_MAX:
-            yield f"{quote_input(needed.service)}: cannot wait for {needed.healthy} healthy tasks"
+        if dependency.healthy and dependency.condition is not StartCondition.HEALTHY:
+            yield f"dependency {quote_input(dependency.service)}: a task count is only valid with the condition `healthy`"
+        if not 0 <= dependency.healthy <= TASKS_PER_SERVICE_MAX:
+            yield (
+                f"dependency {quote_input(dependency.service)}: cannot wait for {dependency.healthy} healthy tasks; "
+                f"the count must be between 0 and {TASKS_PER_SERVICE_MAX}"
+            )
 
 
 def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
@@ -354,7 +357,10 @@ def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
         yield "only jobs can have a schedule: use mode replicated-job or global-job"
     try:
         if not parse_cron_expression(schedule.times, spec.name).is_satisfiable:
-            yield f"schedule {quote_input(schedule.times)} never fires: none of its months has that day"
+            yield (
+                f"schedule {quote_input(schedule.times)} never fires: the day of the month does not occur in any "
+                "of the selected months"
+            )
     except ValueError as error:
         yield f"schedule {error}"
     if why := find_time_zone_problem(schedule.time_zone):
@@ -366,13 +372,16 @@ def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
 def find_time_zone_problem(name: str) -> str:
     """Return an error message if `name` is not a known time zone, or an empty string if it is."""
     if len(name) > TIME_ZONE_LENGTH_MAX:  # `ZoneInfo` recurses once for each slash
-        return f"time zone {quote_input(name)} is not in the tz database: write Europe/Berlin"
+        return f"time zone {quote_input(name)} is not in the tz database: use a name such as Europe/Berlin"
     try:
         ZoneInfo(name)
         return ""
     except (OSError, ValueError, KeyError):
-        near = get_close_matches(name.title(), _list_time_zones(), 1)
-        return f"time zone {quote_input(name)} is not in the tz database: write {near[0] if near else 'Europe/Berlin'}"
+        suggestions = get_close_matches(name.title(), _list_time_zones(), 1)
+        return (
+            f"time zone {quote_input(name)} is not in the tz database: use a name such as "
+            f"{suggestions[0] if suggestions else 'Europe/Berlin'}"
+        )
 
 
 @cache

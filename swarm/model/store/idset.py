@@ -45,7 +45,7 @@ def remove_id(ids: IdSet, id: str) -> IdSet:
         del ids[id]
         return ids if ids else EMPTY_ID_SET
     if isinstance(ids, str):
-        assert ids == id, "the index entry must belong to the task that is being removed"
+        assert ids == id, "the only ID in the set must be the ID that is being removed"
         return EMPTY_ID_SET
     left = tuple([other for other in ids if other != id])
     assert len(left) == len(ids) - 1, "the ID to remove must be in the index"

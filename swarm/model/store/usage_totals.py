@@ -84,7 +84,7 @@ class NodeTaskTotals:
         """Decrement the service's count of active tasks."""
         self.active_tasks -= 1
         counts = self._by_service
-        assert counts is not None, "an active task must have been counted"
+        assert counts is not None, "cannot deactivate a task that was never counted as active"
         _decrement_count(counts, service_id, 1)
 
     def hold(self, demand: RevisionEntry, generic: tuple[GenericResource, ...]) -> None:
@@ -104,7 +104,7 @@ class NodeTaskTotals:
         self.nano_cpus -= demand.nano_cpus
         self.memory_bytes -= demand.memory_bytes
         if demand.host_ports:
-            assert self._host_ports is not None, "a released host port must have been counted"
+            assert self._host_ports is not None, "cannot release a host port that was never reserved"
             for port in demand.host_ports:
                 _decrement_count(self._host_ports, port, 1)
         for claim in generic:
@@ -128,10 +128,10 @@ class NodeTaskTotals:
         amount = _get_claim_amount(claim)
         if not amount:
             return
-        assert self._generic is not None, "a released claim must have been counted"
+        assert self._generic is not None, "cannot release a generic resource that was never reserved"
         _decrement_count(self._generic, claim.kind, amount)
         if claim.items:
-            assert self._items is not None, "a released item must have been counted"
+            assert self._items is not None, "cannot release a named generic resource that was never reserved"
             items = self._items[claim.kind]
             for item in claim.items:
                 _decrement_count(items, item, 1)

@@ -236,9 +236,9 @@ class TransactionValidator:
 
     def _claim_service_name(self, service: Service) -> None:
         name = service.spec.name.casefold()
-        holder = self._names[name] if name in self._names else self._tables.get_name_owner(name)
-        if holder is not None and holder != service.id:
-            text = f"the name {service.spec.name!r} is taken by service {holder}"
+        owner_id = self._names[name] if name in self._names else self._tables.get_name_owner(name)
+        if owner_id is not None and owner_id != service.id:
+            text = f"the name {service.spec.name!r} is taken by service {owner_id}"
             raise _make_refusal_error(RefusalCode.NAME_TAKEN, Kind.SERVICE, service.id, text)
         self._names[name] = service.id
 
@@ -251,16 +251,16 @@ class TransactionValidator:
             for id in (*made, *([] if holder is None else [holder])):
                 other = cast("Service | None", self._find_object(Kind.SERVICE, id))
                 if other is not None and other.id != service.id and other.numbers.get(key) == number:
-                    text = f"service {other.spec.name} already has number {number} on network {key}"
+                    text = f"service {other.spec.name} already has virtual IP number {number} on network {key}"
                     raise _make_refusal_error(RefusalCode.EXISTS, Kind.SERVICE, service.id, text)
 
     def _claim_ports(self, service: Service) -> None:
         """Claim the service's ingress ports, and refuse it if another service has one of them."""
         for port in list_ingress_ports(service.spec):
             key = (port.protocol.value, port.published)
-            holder = self._ports[key] if key in self._ports else self._tables.published.get_ingress_owner(key)
-            if holder is not None and holder != service.id:
-                text = f"port {port.published}/{port.protocol.value} is published on every node by service {holder}"
+            owner_id = self._ports[key] if key in self._ports else self._tables.published.get_ingress_owner(key)
+            if owner_id is not None and owner_id != service.id:
+                text = f"port {port.published}/{port.protocol.value} is published on every node by service {owner_id}"
                 raise _make_refusal_error(RefusalCode.EXISTS, Kind.SERVICE, service.id, text)
             self._ports[key] = service.id
 
@@ -284,10 +284,10 @@ class TransactionValidator:
         return (0 if use is None else use.tasks) + self._revision_task_deltas.get(revision.id, 0)
 
     def _check_references(self, revision: Revision) -> None:
-        for it in list_references(revision.spec.task):
-            if self._find_object(it.kind, it.id) is None:
-                text = f"{it.text} does not exist, but service {revision.spec.name} needs it"
-                raise _make_refusal_error(RefusalCode.NOT_FOUND, it.kind, it.id, text)
+        for reference in list_references(revision.spec.task):
+            if self._find_object(reference.kind, reference.id) is None:
+                text = f"{reference.text} does not exist, but service {revision.spec.name} needs it"
+                raise _make_refusal_error(RefusalCode.NOT_FOUND, reference.kind, reference.id, text)
 
     def _check_all_consumers_seen(self, file: ClusterFile) -> None:
         """Refuse a new version of a secret or config if it was prepared without knowledge of every service that uses
@@ -317,12 +317,14 @@ class TransactionValidator:
             service = cast("Service | None", self._find_object(Kind.SERVICE, revision.service_id))
             if service is None or not service.may_start(revision.number):
                 continue
-            present = cast("Revision | None", self._find_object(Kind.REVISION, revision.id))
-            needed = [] if present is None else list_references(present.spec.task)
-            text = next((it.text for it in needed if (it.kind, it.id) == (kind, id)), "")
-            if text:
-                until = "" if revision.number == service.revision else " until its update is over"
-                text = f"{text} is used by service {service.spec.name}{until}"
+            current_revision = cast("Revision | None", self._find_object(Kind.REVISION, revision.id))
+            references = [] if current_revision is None else list_references(current_revision.spec.task)
+            object_label = next(
+                (reference.text for reference in references if (reference.kind, reference.id) == (kind, id)), ""
+            )
+            if object_label:
+                until_clause = "" if revision.number == service.revision else " until the service's update finishes"
+                text = f"{object_label} is used by service {service.spec.name}{until_clause}"
                 raise _make_refusal_error(RefusalCode.IN_USE, kind, id, text)
 
     def _check_subnet(self, network: Network) -> None:
@@ -330,20 +332,20 @@ class TransactionValidator:
         made = {id: cast("Network | None", it) for (kind, id), it in self._overlay.items() if kind is Kind.NETWORK}
         for other in (*[it for it in self._tables.networks.all() if it.id not in made], *filter(None, made.values())):
             if other.number == network.number:
-                text = f"network {other.name} already has number {other.number}"
+                text = f"network {other.name} already uses network number {other.number}"
                 raise _make_refusal_error(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
-            for ours, theirs in ((network.subnet, other.subnet), (network.subnet_ipv6, other.subnet_ipv6)):
-                if ours and theirs and subnets_overlap(theirs, ours):
-                    text = f"subnet {ours} overlaps subnet {theirs} of network {other.name}"
+            for subnet, other_subnet in ((network.subnet, other.subnet), (network.subnet_ipv6, other.subnet_ipv6)):
+                if subnet and other_subnet and subnets_overlap(other_subnet, subnet):
+                    text = f"subnet {subnet} overlaps subnet {other_subnet} of network {other.name}"
                     raise _make_refusal_error(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
 
     def _check_single_cluster(self, cluster: Cluster) -> None:
         stored = self._tables.cluster
-        present = [it for (kind, _), it in self._overlay.items() if kind is Kind.CLUSTER and it is not None]
+        clusters = [it for (kind, _), it in self._overlay.items() if kind is Kind.CLUSTER and it is not None]
         if stored is not None and (Kind.CLUSTER, stored.id) not in self._overlay:
-            present.append(stored)
-        if present:
-            text = f"the store already holds cluster {present[0].id}"
+            clusters.append(stored)
+        if clusters:
+            text = f"the store already holds cluster {clusters[0].id}"
             raise _make_refusal_error(RefusalCode.EXISTS, Kind.CLUSTER, cluster.id, text)
 
     def _stamp_version(self, object: T) -> T:

@@ -90,7 +90,9 @@ class ExpansionBudget:
         """Account for steps that are about to be taken. Raises `TemplateLimitError` if they exceed the budget."""
         self.steps += count
         if self.steps > self.steps_max:
-            raise TemplateLimitError(f"the placeholders are too many or too long: the limit is {self.steps_max} steps")
+            raise TemplateLimitError(
+                f"there are too many placeholders, or they are too long: expansion is limited to {self.steps_max} steps"
+            )
 
     def charge_characters(self, count: int) -> None:
         """Charge `count` characters to the budget before the text is used. Raises `TemplateLimitError` if the budget is
@@ -192,7 +194,7 @@ def _tokenize(body: str, placeholder: str, budget: ExpansionBudget) -> Iterator[
         assert match is not None and match.lastgroup is not None, "the token pattern must match any character"
         text = match.group(match.lastgroup)
         if match.lastgroup == "other":
-            raise TemplateError(f"{truncate_input(placeholder)}: {quote_input(text)} is not understood; {_ESCAPE_HINT}")
+            raise TemplateError(f"{truncate_input(placeholder)}: unexpected {quote_input(text)}; {_ESCAPE_HINT}")
         yield _PlaceholderToken(match.lastgroup, text)
         position = match.end()
 
@@ -236,9 +238,7 @@ class _TemplateEvaluator:
         end = self._take_segment(opening)
         if end.keyword == "else" and len(end.tokens) > 1:
             if end.tokens[1].text != "if":
-                raise TemplateError(
-                    f"{truncate_input(end.text)} is not understood; write {{{{else}}}} or {{{{else if ...}}}}"
-                )
+                raise TemplateError(f"{truncate_input(end.text)} is invalid; write {{{{else}}}} or {{{{else if ...}}}}")
             other = self._render_conditional(end, end.tokens[2:], depth + 1)
         elif end.keyword == "else":
             other = self.render_block(depth)
@@ -277,7 +277,7 @@ class _PlaceholderEvaluator:
         """Evaluate the whole placeholder and return its value."""
         found = self._evaluate_pipeline(0)
         if self.at < len(self.tokens):
-            raise self._make_error_with_names(f": {quote_input(self.tokens[self.at].text)} is not understood here")
+            raise self._make_error_with_names(f": unexpected {quote_input(self.tokens[self.at].text)}")
         return found
 
     def charge(self, value: TemplateValue) -> TemplateValue:
@@ -310,7 +310,7 @@ class _PlaceholderEvaluator:
         token = self._peek_token()
         if token is None or token.kind != "word":
             if piped_operands:
-                raise self._make_error_with_names(": | must be followed by a function")
+                raise self._make_error_with_names(": the pipe `|` must be followed by a function")
             return self._evaluate_operand(depth)
         function = _TEMPLATE_FUNCTIONS.get(token.text) or (
             _make_lookup_function(token.text) if token.text in self.tables else None
@@ -343,20 +343,20 @@ class _PlaceholderEvaluator:
                 self.at += 1
                 return value
             case _:
-                raise self._make_error_with_names(f": {quote_input(token.text)} is not understood here")
+                raise self._make_error_with_names(f": unexpected {quote_input(token.text)}")
 
     def _look_up_field(self, path: str) -> TemplateValue:
         value: TemplateValue = self.values
-        walked = ""
+        parent_path = ""
         for name in path[1:].split("."):
             if not isinstance(value, Mapping):
-                raise self.make_error(f": {walked} is a string and has no field {quote_input(name)}")
-            if name not in value and walked in USER_KEYED_MAPS:
-                raise self.make_missing_key_error(name, walked, value)
+                raise self.make_error(f": {parent_path} is a string and has no field {quote_input(name)}")
+            if name not in value and parent_path in USER_KEYED_MAPS:
+                raise self.make_missing_key_error(name, parent_path, value)
             if name not in value:
-                raise self._make_error_with_names(f": {walked}.{truncate_input(name)} is not known")
+                raise self._make_error_with_names(f": {parent_path}.{truncate_input(name)} is not known")
             value = value[name]
-            walked += "." + name
+            parent_path += "." + name
         return value
 
     def make_missing_key_error(self, name: str, path: str, entries: Mapping[str, TemplateValue]) -> TemplateError:
@@ -374,7 +374,7 @@ def _format_available_names(entries: Mapping[str, TemplateValue]) -> str:
 # --- functions -----------------------------------------------------------------------------------------------------
 def _call_index(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     if len(operands) != 2 or not isinstance(operands[0], Mapping) or not isinstance(operands[1], str):
-        raise call.make_error(': index takes a map and a key: {{index .Service.Labels "name"}}')
+        raise call.make_error(': `index` takes a map and a key, as in {{index .Service.Labels "name"}}')
     entries, key = operands[0], operands[1]
     if key not in entries:
         raise call.make_missing_key_error(
@@ -386,7 +386,7 @@ def _call_index(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> T
 def _call_join(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     texts = [operand for operand in operands if isinstance(operand, str)]
     if not texts or len(texts) != len(operands):
-        raise call.make_error(': join takes a separator and strings: {{join "-" .Service.Name .Task.Slot}}')
+        raise call.make_error(': `join` takes a separator and strings, as in {{join "-" .Service.Name .Task.Slot}}')
     separator, *items = texts
     call.budget.charge_characters(sum(map(len, items)) + len(separator) * max(0, len(items) - 1))
     return separator.join(items)
@@ -399,7 +399,7 @@ def _make_lookup_function(table: str) -> Callable[[_PlaceholderEvaluator, list[T
 
     def look_up(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         if len(operands) != 1 or not isinstance(operands[0], str):
-            raise call.make_error(f': {table} takes a name: {{{{{table} "name"}}}}')
+            raise call.make_error(f': `{table}` takes a name, as in {{{{{table} "name"}}}}')
         entries, name = call.tables[table], operands[0]
         if name not in entries and table != ENV_FUNCTION_NAME:
             raise call.make_error(
@@ -420,7 +420,7 @@ def _make_comparison_function(
     def evaluate(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         texts = [operand for operand in operands if isinstance(operand, str)]
         if len(texts) < 2 or len(texts) != len(operands) or (len(texts) > 2 and name != "eq"):
-            raise call.make_error(f': {name} compares two strings: {{{{if {name} .Task.Slot "1"}}}}')
+            raise call.make_error(f': `{name}` compares two strings, as in {{{{if {name} .Task.Slot "1"}}}}')
         return any(compare(texts[0], text) for text in texts[1:])
 
     return evaluate
@@ -435,7 +435,7 @@ def _make_logic_function(name: str) -> Callable[[_PlaceholderEvaluator, list[Tem
 
     def evaluate(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         if not operands:
-            raise call.make_error(f": {name} requires at least one operand")
+            raise call.make_error(f": `{name}` requires at least one operand")
         return next((value for value in operands if bool(value) is (name == "or")), operands[-1])
 
     return evaluate
@@ -443,7 +443,7 @@ def _make_logic_function(name: str) -> Callable[[_PlaceholderEvaluator, list[Tem
 
 def _call_not(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     if len(operands) != 1:
-        raise call.make_error(": not requires exactly one operand")
+        raise call.make_error(": `not` requires exactly one operand")
     return not operands[0]
 
 

@@ -40,7 +40,9 @@ def build_share_options(kind: str, source: str, options: str, secret: str) -> di
     """Return the Docker volume options for a share such as `nas:/export/data` or `//nas/media`. Raises `ValueError`."""
     given = [option for option in options.split(",") if option]
     if any(map(_PASSWORD_OPTION_PATTERN.match, given)):
-        raise ValueError("options are visible to all operators: put the password into a secret, and write secret=NAME")
+        raise ValueError(
+            "mount options are visible to all operators: put the password into a secret, and write secret=NAME"
+        )
     if kind == "nfs":
         host, _, path = source.rpartition(":/")
         if not host or secret:
@@ -74,7 +76,10 @@ def find_share_credentials_problem(mount: Mount, files: Iterable[FileReference])
     name = mount.driver_options.get(CREDENTIALS_OPTION)
     if name is None or not is_share(mount) or _find_secret(name, files) is not None:
         return ""
-    return f"mount {mount.target} logs in with secret {quote_input(name)}, which the service does not have: add --secret {name}"
+    return (
+        f"mount {mount.target} takes its credentials from secret {quote_input(name)}, which the service does not "
+        f"have: add --secret {name}"
+    )
 
 
 def assign_share_names(container: ContainerSpec, files: Iterable[FileReference]) -> ContainerSpec:
@@ -119,13 +124,15 @@ def add_share_credentials(options: Mapping[str, str], content: str) -> dict[str,
             continue
         if name not in CREDENTIAL_KEYS:
             raise ValueError(
-                f"line {number} sets something other than username, password or domain; move it to the mount"
+                f"line {number} sets an option other than username, password or domain; move that option to the mount's options"
             )
         if "," in value and not name.startswith("pass"):
             raise ValueError(f"line {number} has a comma, which only a password may contain")
         # The kernel reads two commas as one, but the engine looks for mount flags before the kernel sees the text.
         if not REMOUNT_FLAGS.isdisjoint(value.split(",")[1:]):
-            raise ValueError(f"the engine would read a part of line {number} as a mount flag; choose another password")
+            raise ValueError(
+                f"the Docker Engine would read part of line {number} as a mount flag; choose another password"
+            )
         login.append(f"{name}={value.replace(',', ',,')}")
     shown = strip_credentials_option(options)
     return {**shown, "o": ",".join(filter(None, [shown.get("o", ""), *login]))}

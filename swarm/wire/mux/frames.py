@@ -219,9 +219,9 @@ def _validate_frame(frame: object) -> bool:
     shape = _FRAME_SHAPES.get(kind)
     if shape is None:
         return False
-    least, types = shape
-    if len(frame) < least:
-        raise FrameError(f"{FRAME_KIND_NAMES[kind]} frame has {len(frame)} elements, expected at least {least}")
+    length_min, types = shape
+    if len(frame) < length_min:
+        raise FrameError(f"{FRAME_KIND_NAMES[kind]} frame has {len(frame)} elements, expected at least {length_min}")
     for element, wanted in zip(frame, types, strict=False):
         if not isinstance(element, wanted) or (wanted is int and type(element) is bool):
             raise FrameError(

@@ -248,8 +248,10 @@ class Mux:
                     state = MuxState.THEIRS_UNUSED if new else MuxState.THEIRS_GONE
             handler = _FRAME_HANDLERS.get((state, kind))
             if handler is None:
-                about = f" {frame[CALL_NUMBER_INDEX]}" if OPEN <= kind <= CANCEL else ""
-                raise ProtocolError(f"unexpected frame {FRAME_KIND_NAMES[kind]}{about} in state {state.value!r}")
+                call_number_suffix = f" {frame[CALL_NUMBER_INDEX]}" if OPEN <= kind <= CANCEL else ""
+                raise ProtocolError(
+                    f"unexpected frame {FRAME_KIND_NAMES[kind]}{call_number_suffix} in state {state.value!r}"
+                )
             handler(self, call, frame)
         events, self._events = self._events, []
         return events

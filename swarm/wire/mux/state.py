@@ -50,13 +50,13 @@ class MuxState(Enum):
 
     WAITING = "our call, not answered"
     READING = "our stream"
-    CANCELLED = "our call, cancelled, its end still to come"
+    CANCELLED = "our call, cancelled, awaiting the peer's final frame"
     OURS_GONE = "our call, ended"
-    OURS_UNUSED = "a call of ours that was never made"
+    OURS_UNUSED = "our call, never opened"
     SERVING = "the peer's call, not answered"
     FEEDING = "the peer's stream"
     THEIRS_GONE = "the peer's call, ended"
-    THEIRS_UNUSED = "a call of the peer that is new"
+    THEIRS_UNUSED = "the peer's call, not opened yet"
 
     __hash__ = object.__hash__
     """Hash by identity, for speed. A state is looked up for every frame, and the default hash of an enum is a slower

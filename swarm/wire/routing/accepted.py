@@ -50,7 +50,7 @@ class AcceptedLinks:
         if peer.role is PeerRole.ANONYMOUS and self._anonymous_count >= ANONYMOUS_LINKS_MAX:
             return "too many peers without a certificate are connected; try again"
         if len(self._links) >= INBOUND_LINKS_MAX and _make_session_key(peer, session) not in self._links:
-            return "this node has too many links; try again"
+            return "this node has too many inbound connections; try again"
         return ""
 
     def add(self, link: Link) -> None:
@@ -65,7 +65,7 @@ class AcceptedLinks:
         if len(links) > (LINKS_PER_USER_MAX if peer.role is PeerRole.PERSON else LINKS_PER_NODE_MAX):
             oldest = next(iter(links))
             del links[oldest]
-            oldest.close(f"{describe_peer(peer)} has opened too many newer links")
+            oldest.close(f"{describe_peer(peer)} has too many links open, so its oldest link was closed")
 
     def remove(self, link: Link) -> None:
         """Remove a link that has closed."""

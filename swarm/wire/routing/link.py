@@ -139,8 +139,8 @@ class Link:
 
     def make_closed_error(self, reason: str = "") -> SwarmError:
         """Return the error for calls that fail because this link is closed."""
-        why = self.reason or reason or "the connection was closed"
-        return SwarmError(ErrorCode.UNAVAILABLE, f"the link to {self} has ended: {why}")
+        close_reason = self.reason or reason or "the connection was closed"
+        return SwarmError(ErrorCode.UNAVAILABLE, f"the link to {self} has ended: {close_reason}")
 
     # --- lanes ------------------------------------------------------------------------------------------------------
     def connection(self, lane: Lane) -> Connection:
@@ -219,9 +219,9 @@ class Link:
             ping_s = WORKER_PING_INTERVAL_S if PeerRole.WORKER in (self.peer.role, self.owner.role) else PING_INTERVAL_S
             now = trio.current_time()
             if self._is_certificate_expired():
-                who = describe_peer(self.peer)
+                peer_name = describe_peer(self.peer)
                 return self.close(
-                    f"the certificate of {who} has expired: the peer must renew it, or one of the clocks is wrong"
+                    f"the certificate of {peer_name} has expired: the peer must renew it, or one of the clocks is wrong"
                 )
             if self._limits is ANONYMOUS_MUX_LIMITS and now - born >= ANONYMOUS_LINK_LIFETIME_S:
                 return self.close(f"connections without a certificate are limited to {ANONYMOUS_LINK_LIFETIME_S:g} s")

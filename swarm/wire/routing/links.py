@@ -124,7 +124,9 @@ class Links:
         if link is not None and link.is_open:
             return link
         if address in self._dialing:
-            raise DialError(f"cannot connect to {address}: still trying after {timeout_s:g} s")
+            raise DialError(
+                f"cannot connect to {address}: an earlier connection attempt is still in progress after {timeout_s:g} s"
+            )
         done = self._dialing[address] = trio.Event()
         try:
             link = self._shared[address] = await self.dial(address, timeout_s=timeout_s)
@@ -175,9 +177,12 @@ class Links:
     def _find_rejection_reason(self, peer: Peer, hello: Hello) -> str:
         single = hello.lane == SINGLE_LANE
         if not single and (hello.lane not in LANE_NAMES or peer.role not in (PeerRole.WORKER, PeerRole.MANAGER)):
-            return f"lane {hello.lane!r} is not available to {describe_peer(peer)}"
+            return f"connection lane {hello.lane!r} is not available to {describe_peer(peer)}"
         if peer.expires_at and self.clock.now() >= peer.expires_at:
-            return f"the certificate of {describe_peer(peer)} has expired; compare the clocks, or join again"
+            return (
+                f"the certificate of {describe_peer(peer)} has expired; compare the clocks of both machines, or "
+                "join the cluster again"
+            )
         if self._has_replaced_certificate(peer):
             return CERTIFICATE_REPLACED_MESSAGE
         return self._accepted.check_capacity(peer, hello.session)

@@ -43,7 +43,7 @@ class RoutedRef:
         """
 
     def __repr__(self) -> str:
-        return f"<Ref {self.name} by the router>"
+        return f"<Ref {self.name} via router>"
 
     def offer(self, message: Message) -> bool:
         """Send a message without waiting. Return False if the message could not be queued, or if the leader is not

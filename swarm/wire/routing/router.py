@@ -194,7 +194,9 @@ class Router:
         """Log a bug's traceback under a new incident number, and return the error to send to the peer."""
         number = self._entropy.new()[:10]
         log.error("incident %s while handling %s", number, tag, exc_info=bug)
-        text = f"an internal error occurred; the log of node {self.me.node_id} has the details: incident {number}"
+        text = (
+            f"an internal error occurred; for details, search the log of node {self.me.node_id} for incident {number}"
+        )
         return SwarmError(ErrorCode.INTERNAL, text, {"incident": number, "message": tag})
 
     def _route_call(self, incoming: IncomingCall) -> None:
@@ -206,8 +208,8 @@ class Router:
                 "is newer"
             )
             hint = (
-                f"upgrade node {self.me.node_id}; if you already did, restart its daemon there: swarm stop, then "
-                "swarm up --detach"
+                f"upgrade node {self.me.node_id}; if you already did, restart the daemon on that node with `swarm stop`, then "
+                "`swarm up --detach`"
             )
             raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
         forwarded, address = None, incoming.link.remote_address
@@ -222,7 +224,9 @@ class Router:
             self._record_unauthorized(declared, incoming.link, refusal)
             raise
         if opened.kind not in declared.kinds:
-            raise SwarmError(ErrorCode.INVALID, f"{opened.tag} cannot be sent as {CALL_KIND_NAMES[opened.kind]}")
+            raise SwarmError(
+                ErrorCode.INVALID, f"{opened.tag} cannot be sent as a call of kind {CALL_KIND_NAMES[opened.kind]}"
+            )
         may_move = declared.at is At.LEADER and forwarded is None
         arrival = AuthorizedCall(declared, incoming, peer, address, self.report_bug, may_move)
         if declared.at is At.LEADER and not self.leading and not _allows_stale_read(declared, opened.body):

@@ -17,7 +17,8 @@ def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False)
         return f"the server responded as a web server (status {error.status_code}), not as a swarm manager"
     if error is None and is_user:
         return (
-            "the server closed the connection after the TLS handshake: this login has ended, or the manager is stopping"
+            "the server closed the connection after the TLS handshake: this login is no longer valid, or "
+            "the manager is stopping"
         )
     if error is None:
         return (
@@ -40,12 +41,12 @@ def explain_os_error(error: OSError) -> str:
 
 
 _ADVICE_BY_ERROR_TYPE = {
-    "ConnectionRefusedError": "is swarm running there, and is this its port?",
+    "ConnectionRefusedError": "check that swarm is running on that host and listening on that port",
     "gaierror": "check the host name",
-    "PermissionError": "ports below 1024 need privileges; choose another with --listen",
+    "PermissionError": "ports below 1024 need privileges; choose another port with --listen",
 }
 _ADVICE_BY_ERROR_TEXT = {
-    "Address already in use": "another program is using the port; choose another with --listen",
+    "Address already in use": "another program is using the port; choose another port with --listen",
     "Cannot assign requested address": "this machine has no such address; choose an address of this machine with --listen",
     "No route to host": "check the network between the machines",
     "Network is unreachable": "check the network between the machines",

@@ -187,10 +187,10 @@ class WebsocketNet:
                 transport = await self._run_client_handshakes(raw, context, address)
             return transport
         except trio.TooSlowError:
-            where = (
+            problem = (
                 "no response" if raw is None else "the server accepted the connection but did not finish the handshake"
             )
-            raise DialError(f"cannot connect to {address}: {where} within {timeout_s:g} s") from None
+            raise DialError(f"cannot connect to {address}: {problem} within {timeout_s:g} s") from None
         except OSError as error:
             raise DialError(f"cannot connect to {address}: {explain_os_error(error)}") from error
         except TransportClosed as error:
@@ -209,7 +209,7 @@ class WebsocketNet:
             await trio.aclose_forcefully(stream)
             raise TransportClosed(
                 explain_tls_error(error.__cause__, is_user=self._is_user)
-                or "the connection was lost; is this swarm's port?"
+                or "the connection was lost; check that swarm is listening on this port"
             ) from error
         peer = _identify_peer(stream)
         if context.verify_mode is not ssl.CERT_NONE and peer.role is not PeerRole.MANAGER:

@@ -113,17 +113,18 @@ def explain_tls_error(error: BaseException | None, *, is_user: bool = False) -> 
 _TLS_ALERT_MESSAGES: Mapping[str, str] = {
     "UNKNOWN_CA": "the server does not trust the root CA of this node's certificate: this node belongs to another cluster, "
     "or was offline while the cluster's root CA was replaced and has to join again",
-    "CERTIFICATE_EXPIRED": "the server reports that this node's certificate has expired; compare the clocks, or join again",
+    "CERTIFICATE_EXPIRED": "the server reports that this node's certificate has expired; compare the clocks of both "
+    "machines, or join the cluster again",
     "BAD_CERTIFICATE": "the server rejected this node's certificate; compare the clocks of both machines",
     "CERTIFICATE_UNKNOWN": "the server rejected this node's certificate; compare the clocks of both machines",
     "CERTIFICATE_REVOKED": "the server rejected this node's certificate",
-    "WRONG_VERSION_NUMBER": "the server does not speak TLS; is this swarm's port?",
-    "HTTP_REQUEST": "the server does not speak TLS; is this swarm's port?",
-    "PROTOCOL_VERSION": "the server does not speak TLS 1.3; is this swarm's port?",
+    "WRONG_VERSION_NUMBER": "the server does not speak TLS; check that swarm is listening on this port",
+    "HTTP_REQUEST": "the server does not speak TLS; check that swarm is listening on this port",
+    "PROTOCOL_VERSION": "the server does not speak TLS 1.3; check that swarm is listening on this port",
 }
 _USER_TLS_ALERT_MESSAGES: Mapping[str, str] = {
     **_TLS_ALERT_MESSAGES,
-    "UNKNOWN_CA": "this login has ended because the cluster's root certificate was replaced; ask an admin for a new "
+    "UNKNOWN_CA": "this login is no longer valid because the cluster's root certificate was replaced; ask an admin for a new "
     "invitation",
     "CERTIFICATE_EXPIRED": "this login has expired; ask an admin for a new invitation",
     "BAD_CERTIFICATE": "the server rejected this login; compare the clocks of both machines",
@@ -131,6 +132,6 @@ _USER_TLS_ALERT_MESSAGES: Mapping[str, str] = {
     "CERTIFICATE_REVOKED": "the server rejected this login",
 }
 _USER_UNKNOWN_SERVER_MESSAGE = (
-    "this login does not trust the server's certificate: the cluster's root certificate was replaced, which ends all "
-    "logins, or the address belongs to another cluster now; ask an admin for a new invitation"
+    "this login does not trust the server's certificate: the cluster's root certificate was replaced, which invalidates "
+    "all logins, or the address belongs to another cluster now; ask an admin for a new invitation"
 )

@@ -106,7 +106,7 @@ class ControlStream(trio.abc.Stream):
     def queue_control_frames(self, frames: bytearray) -> None:
         """Queue complete control frames for trio-websocket. Raise `FramingError` if too many are waiting."""
         if len(self._backlog) + len(frames) > CONTROL_BACKLOG_BYTES_MAX:
-            raise FramingError(POLICY_VIOLATION, "pings arrive faster than they can be answered")
+            raise FramingError(POLICY_VIOLATION, "the peer is sending websocket pings faster than they can be answered")
         self._backlog += frames
         self._wakeup.set()
 

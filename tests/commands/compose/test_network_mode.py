@@ -54,7 +54,7 @@ def test_standalone_container_network_mode_warns() -> None:
     [
         ("network_mode: 'service:nobody'", "there is no service 'nobody' in the file"),
         ("network_mode: 'service:vpn.one', ports: ['80:80']", "publish the ports on that service"),
-        ("network_mode: 'service:vpn.one', hostname: own", "has no host name of its own"),
+        ("network_mode: 'service:vpn.one', hostname: own", "cannot have its own host name"),
         ("network_mode: 'service:vpn.one', networks: [a]", "cannot be used together with networks"),
         ("network_mode: 'service:'", "network_mode"),
     ],

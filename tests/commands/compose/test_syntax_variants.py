@@ -186,7 +186,7 @@ def test_tmpfs_options_are_passed_through() -> None:
     (run, temporary) = container("tmpfs: ['/run:uid=70,gid=70', '/t:size=10%,mode=1777,noexec,rw']").mounts
     assert run.options == ("uid=70", "gid=70")
     assert (temporary.options, temporary.tmpfs_mode) == (("size=10%", "noexec"), 0o1777)
-    with pytest.raises(ComposeError, match=r"services.web.tmpfs: mount /t: there is no option 'size:10%' for a tmpfs"):
+    with pytest.raises(ComposeError, match=r"services.web.tmpfs: mount /t: option 'size:10%' is not valid for a tmpfs"):
         container("tmpfs: '/t:size:10%'")
 
 
@@ -229,7 +229,7 @@ def test_static_gateway_and_ip_address_produce_warnings() -> None:
         ("ulimits: {nproc: 5, nofile: {soft: 2, hard: 1}}", "ulimits.nofile.hard", "the soft limit exceeds the hard limit"),
         ("ulimits: {files: 5}", "ulimits.files", "unknown ulimit 'files'"),
         ("cap_add: [NET_ADMIN, NET_ADMN]", "cap_add[1]", "did you mean NET_ADMIN?"),
-        ("cap_drop: [SYS_FOO]", "cap_drop[0]", "there is no capability 'SYS_FOO'"),
+        ("cap_drop: [SYS_FOO]", "cap_drop[0]", "unknown capability 'SYS_FOO'"),
         ("sysctls: [net.core.somaxconn=5, vm.swappiness=1]", "sysctls[1]", "set it on the nodes"),
         ("network_mode: host, sysctls: {net.core.somaxconn: 5}", "sysctls.net.core.somaxconn", "would change the node"),
         ("mem_limit: 5m", "mem_limit", "it must be 0 or at least 6 MiB"),
@@ -242,7 +242,7 @@ def test_static_gateway_and_ip_address_produce_warnings() -> None:
         ("stop_signal: SIGFOO", "stop_signal", "is not a signal"),
         ("dns: [1.1.1.1, ns.example.com]", "dns[1]", "is not an IP address"),
         (f"hostname: {'a' * 65}", "hostname", "longer than 64 characters"),
-        ("deploy: {placement: {constraints: [node.role==manager, node.x==x]}}", "deploy.placement.constraints[1]", "not known"),
+        ("deploy: {placement: {constraints: [node.role==manager, node.x==x]}}", "deploy.placement.constraints[1]", "unknown key"),
     ],
 )  # fmt: skip
 def test_values_the_engine_rejects_are_reported_with_line_number(text: str, place: str, words: str) -> None:

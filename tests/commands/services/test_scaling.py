@@ -65,7 +65,7 @@ def test_initial_replica_count_is_within_the_bounds() -> None:
     assert make_spec_from_flags(autoscale="2..10", autoscale_on=["cpu=70%"]).mode == Replicated(2)
     assert make_spec_from_flags(autoscale="2..10", autoscale_on=["cpu=70%"], replicas=5).mode == Replicated(5)
     outside = make_spec_from_flags(autoscale="2..10", autoscale_on=["cpu=70%"], replicas=1)
-    assert "replicas is 1" in find_spec_problems(outside)[0]
+    assert "the replica count is 1" in find_spec_problems(outside)[0]
 
 
 def test_update_changes_only_the_given_autoscale_settings() -> None:
@@ -79,7 +79,7 @@ def test_update_changes_only_the_given_autoscale_settings() -> None:
     assert build_updated_spec(spec, {"env_add": ["A=1"]}, ()).autoscale == spec.autoscale
     assert (
         find_spec_problems(build_scaled_spec(spec, 10)) == []
-        and "replicas is 11" in find_spec_problems(build_scaled_spec(spec, 11))[0]
+        and "the replica count is 11" in find_spec_problems(build_scaled_spec(spec, 11))[0]
     )
 
 

@@ -174,7 +174,7 @@ def test_invalid_subnet_cannot_be_proposed(subnet: str) -> None:
 def test_network_names_numbers_and_subnets_are_unique(store: Store) -> None:
     refusal = apply(store, Create(Network("BACK", 3, "10.70.0.0/16")))
     assert (refusal.code, refusal.text) == (RefusalCode.EXISTS, "network back already exists")
-    assert apply(store, Create(Network("new", 2, "10.70.0.0/16"))).text == "network front already has number 2"
+    assert apply(store, Create(Network("new", 2, "10.70.0.0/16"))).text == "network front already uses network number 2"
     refusal = apply(store, Create(Network("new", 3, "10.0.0.0/8")))
     assert refusal.text == "subnet 10.0.0.0/8 overlaps subnet 10.64.0.0/16 of network Back"
     one, other = Create(Network("new", 3, "10.70.0.0/16")), Create(Network("newer", 4, "10.70.1.0/24"))
@@ -209,7 +209,7 @@ def test_network_in_use_cannot_be_deleted(store: Store) -> None:
 def test_network_cannot_be_deleted_while_a_rollback_may_need_it(store: Store) -> None:
     assert set_service_networks(store, "front", state=UpdateState.PAUSED) is None
     assert apply(store, Delete(Kind.NETWORK, "back")).text == (
-        "network back is used by service web until its update is over"
+        "network back is used by service web until the service's update finishes"
     )
 
 

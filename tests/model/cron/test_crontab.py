@@ -54,19 +54,19 @@ def test_h_is_derived_from_the_service_name_and_stays_within_its_range() -> None
         ("", "has 0 fields"),
         ("0 3 * *", "has 4 fields"),
         ("0 0 3 * * *", "seconds are not supported"),
-        ("@reboot", "'@reboot' is not known: use one of @yearly"),
-        ("@every 5m", "is not known"),
+        ("@reboot", "'@reboot' is not a predefined schedule: use one of @yearly"),
+        ("@every 5m", "is not a predefined schedule"),
         ("60 * * * *", "minute '60' is invalid: expected 0 to 59"),
         ("0 24 * * *", "hour '24' is invalid: expected 0 to 23"),
         ("0 0 0 * *", "day of the month '0' is invalid: expected 1 to 31"),
         ("0 0 * foo *", "month 'foo' is invalid: expected 1 to 12 or jan"),
         ("0 0 * * 8", "day of the week '8' is invalid: expected 0 to 7 or sun"),
         ("*/0 * * * *", "a step of 0"),
-        ("0 22-2 * * *", "goes backwards: use two ranges, 22-23,0-2"),
-        ("*-5 * * * *", "is not a range"),
+        ("0 22-2 * * *", "is a descending range: split it into two ranges, as in 22-23,0-2"),
+        ("*-5 * * * *", "is not a valid range"),
         ("1,,2 * * * *", "minute '' is not a value"),
         ("-1 * * * *", "minute '-1' is not a value"),
-        ("H(9-3) * * * *", "is not a range: write H, H\\(0-29\\) or H/15"),
+        ("H(9-3) * * * *", "is not a valid hashed value: write H, H\\(0-29\\) or H/15"),
         ("1 1 1 1 ü", "is not a value"),
         ("hourly * * * *", "minute 'hourly' is invalid: expected 0 to 59"),
         ("0 h3 * * *", "hour 'h3' is invalid: expected 0 to 23"),
@@ -91,5 +91,7 @@ def test_schedule_must_match_a_date_that_exists(text: str, is_ever: bool) -> Non
     assert parse_cron_expression(text, "web").is_satisfiable is is_ever
     job = ServiceSpec("web", TaskSpec(ProcessSpec(("backup",))), mode=ReplicatedJob(), schedule=CronSchedule(text))
     assert find_spec_problems(job) == (
-        [] if is_ever else [f"schedule {text!r} never fires: none of its months has that day"]
+        []
+        if is_ever
+        else [f"schedule {text!r} never fires: the day of the month does not occur in any of the selected months"]
     )

@@ -264,7 +264,7 @@ def test_exhausted_address_pool_error_suggests_the_subnet_flag(world: NetworksWo
         ("10.0.0.0/7", "containers cannot use"),
         ("0.0.0.0/0", "containers cannot use"),
         ("10.8.0.0", "10.8.0.0/32 is too small"),
-        ("10.8.0.0/29", "/28 is the smallest"),
+        ("10.8.0.0/29", "the smallest allowed subnet is /28"),
         ("10.64.128.0/20", "overlaps network backend, which uses 10.64.0.0/16"),
         ("192.168.0.0/16", "contains the address of node w, 192.168.1.7"),
     ],

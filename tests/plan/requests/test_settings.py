@@ -53,7 +53,7 @@ def test_settings_update_with_a_stale_version_is_out_of_date(world: World) -> No
         (ClusterSettings(revision_history_limit=0), "revision history limit is 0"),
         (ClusterSettings(heartbeat_period_s=0.0), "heartbeat period is 0 s"),
         (ClusterSettings(heartbeat_period_s=float("nan")), "heartbeat period"),
-        (ClusterSettings(replace_after_s=-1.0), "replace-after is -1 s"),
+        (ClusterSettings(replace_after_s=-1.0), "replace-after delay is -1 s"),
         (ClusterSettings(certificate_expiry_s=60.0), "certificate expiry is 60 s"),
         (ClusterSettings(raft=RaftSettings(snapshot_interval=-1)), "snapshot interval is -1"),
         (ClusterSettings(raft=RaftSettings(kept_entries=-1)), "kept entries is -1"),

@@ -239,8 +239,10 @@ async def test_invalid_calls_are_rejected_with_specific_errors(autojump_clock: C
     async with pair() as (manager, _, link):
         unknown = await raw_call(link, "no.such")
         assert "unknown message 'no.such'" in unknown.text
-        assert "restart its daemon there" in unknown.details["hint"]
-        assert "cannot be sent as tell" in (await raw_call(link, "dispatcher.heartbeat", kind=f.TELL)).text
+        assert "restart the daemon on that node" in unknown.details["hint"]
+        assert (
+            "cannot be sent as a call of kind tell" in (await raw_call(link, "dispatcher.heartbeat", kind=f.TELL)).text
+        )
         assert "cannot be read" in (await raw_call(link, "dispatcher.heartbeat", b"\x91\x07")).text
         assert "cannot be read" in (await raw_call(link, "dispatcher.heartbeat", b"\x91")).text
         forged = ("manager", "m1", CLUSTER, "m1:1")

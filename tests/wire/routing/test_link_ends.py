@@ -206,7 +206,7 @@ async def test_caller_waiting_on_shared_dial_keeps_its_own_timeout(autojump_cloc
 
         nursery.start_soon(patient)
         await trio.sleep(1)
-        with trio.fail_after(3), pytest.raises(DialError, match="still trying after 2 s"):
+        with trio.fail_after(3), pytest.raises(DialError, match="still in progress after 2 s"):
             await worker.links.get_or_dial("m9:1", timeout_s=2)
         await trio.sleep(20)
 

@@ -71,7 +71,7 @@ async def test_one_node_cannot_exhaust_the_link_limit(autojump_clock: Clock, mon
     async with pair() as (manager, worker, first):
         links = [await worker.link_to(manager) for _ in range(40)]
         await trio.sleep(1.0)
-        assert "too many newer links" in first.reason
+        assert "has too many links open" in first.reason
         open_ones = [link for link in links if link.is_open]
         assert open_ones == links[-accepted.LINKS_PER_NODE_MAX :]
         async with open_node(manager.net.network, "w2", PeerRole.WORKER) as other:
@@ -84,7 +84,7 @@ async def test_existing_link_can_open_lanes_at_link_limit(
     monkeypatch.setattr(accepted, "INBOUND_LINKS_MAX", 1)
     async with pair() as (manager, worker, link):
         await link.ref("ca").ask(GetRootCertificate(), timeout_s=5)
-        with pytest.raises(DialError, match="too many links"):
+        with pytest.raises(DialError, match="too many inbound connections"):
             await worker.link_to(manager)
 
 

@@ -16,7 +16,10 @@ from swarm.wire.websocket.tls import explain_tls_error
 async def test_refused_connection_is_explained_with_advice() -> None:
     with pytest.raises(OSError) as refused:
         await trio.open_tcp_stream("127.0.0.1", free_port())
-    assert explain_os_error(refused.value) == "connection refused; is swarm running there, and is this its port?"
+    assert (
+        explain_os_error(refused.value)
+        == "connection refused; check that swarm is running on that host and listening on that port"
+    )
 
 
 def test_unreachable_host_is_explained_with_advice() -> None:

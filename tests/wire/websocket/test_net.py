@@ -77,8 +77,8 @@ async def test_accepted_connection_delivers_nothing_after_its_root_is_dropped() 
 @pytest.mark.parametrize(
     ("server", "age_s", "text"),
     [
-        (evolve(SERVER, root_pem=ELSEWHERE.root_pem), 0.0, "this login has ended because"),
-        (ELSEWHERE.credentials("m1"), 0.0, "which ends all logins"),
+        (evolve(SERVER, root_pem=ELSEWHERE.root_pem), 0.0, "this login is no longer valid because"),
+        (ELSEWHERE.credentials("m1"), 0.0, "which invalidates all logins"),
         (SERVER, 3 * DAY_S, "this login has expired"),
     ],
     ids=["cross-signed manager", "manager of the new root alone", "expired"],
@@ -194,7 +194,7 @@ async def test_dial_errors_name_their_cause() -> None:
     async with open_net(SERVER) as net:
         async with serve_on_loopback() as (_, listener):
             address = listener.address
-        with pytest.raises(DialError, match="is swarm running there"):
+        with pytest.raises(DialError, match="check that swarm is running on that host"):
             await net.dial(address, timeout_s=60)
         with pytest.raises(DialError, match="HOST:PORT"):
             await net.dial("nonsense", timeout_s=60)
