@@ -125,7 +125,7 @@ def write_certificates(directory: Path) -> None:
         return made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key.public_key()), False)
 
     root = builder(root_name, root_key.public_key()).add_extension(x509.BasicConstraints(True, None), True)
-    root = root.add_extension(build_key_usage(authority=True), True)
+    root = root.add_extension(build_key_usage(is_ca=True), True)
     node = builder(name, key.public_key())
     node = node.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), False)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

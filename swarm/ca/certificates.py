@@ -109,7 +109,7 @@ def create_root_certificate(key_pem: bytes, serial: bytes, now: float) -> bytes:
         .not_valid_before(_floor_to_minute(now - CERTIFICATE_BACKDATE_S))
         .not_valid_after(_floor_to_minute(now + ROOT_VALIDITY_S))
         .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
-        .add_extension(build_key_usage(authority=True), critical=True)
+        .add_extension(build_key_usage(is_ca=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
     return sign_certificate(builder, key).public_bytes(serialization.Encoding.PEM)
@@ -158,7 +158,7 @@ class CertificateAuthority:
             .not_valid_before(datetime.fromtimestamp(begin // 1, UTC))
             .not_valid_after(_floor_to_minute(not_after))
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(build_key_usage(authority=False), critical=True)
+            .add_extension(build_key_usage(is_ca=False), critical=True)
             .add_extension(_build_extended_key_usage(), critical=False)
             .add_extension(x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), critical=False)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
@@ -389,23 +389,23 @@ def _check_leaf_dates(leaf: x509.Certificate, now: float, grace_s: float) -> Non
         raise CertificateExpired(f"the certificate expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
 
 
-def _require_p256(public: object) -> ec.EllipticCurvePublicKey:
-    if not isinstance(public, ec.EllipticCurvePublicKey) or not isinstance(public.curve, ec.SECP256R1):
+def _require_p256(public_key: object) -> ec.EllipticCurvePublicKey:
+    if not isinstance(public_key, ec.EllipticCurvePublicKey) or not isinstance(public_key.curve, ec.SECP256R1):
         raise CertificateError("the key is not an ECDSA P-256 key")
-    return public
+    return public_key
 
 
-def _encode_public_key(public: object) -> bytes:
-    return _require_p256(public).public_bytes(
+def _encode_public_key(public_key: object) -> bytes:
+    return _require_p256(public_key).public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
-def _build_subject(node_id: str, unit: str, cluster_id: str) -> x509.Name:
+def _build_subject(node_id: str, org_unit: str, cluster_id: str) -> x509.Name:
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, cluster_id),
-            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit),
+            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, org_unit),
             x509.NameAttribute(NameOID.COMMON_NAME, node_id),
         ]
     )

@@ -50,7 +50,7 @@ def cross_sign(new_root_pem: bytes, old_root_pem: bytes, old_key_pem: bytes, ser
         .not_valid_before(new.not_valid_before_utc)
         .not_valid_after(new.not_valid_after_utc)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(build_key_usage(authority=True), critical=True)
+        .add_extension(build_key_usage(is_ca=True), critical=True)
         .add_extension(_get_subject_key_id(new), critical=False)
         .add_extension(build_authority_key_id(old), critical=False)
     )

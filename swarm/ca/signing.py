@@ -52,13 +52,13 @@ def build_authority_key_id(root: x509.Certificate) -> x509.AuthorityKeyIdentifie
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known)
 
 
-def build_key_usage(*, authority: bool) -> x509.KeyUsage:
+def build_key_usage(*, is_ca: bool) -> x509.KeyUsage:
     """Return the key usage of a CA or leaf certificate. Elliptic curve keys never have key encipherment (RFC 8813,
     section 3).
     """
     return x509.KeyUsage(
-        digital_signature=not authority, content_commitment=False, key_encipherment=False,
-        data_encipherment=False, key_agreement=False, key_cert_sign=authority, crl_sign=authority,
+        digital_signature=not is_ca, content_commitment=False, key_encipherment=False,
+        data_encipherment=False, key_agreement=False, key_cert_sign=is_ca, crl_sign=is_ca,
         encipher_only=False, decipher_only=False,
     )  # fmt: skip
 

@@ -145,7 +145,7 @@ class HttpServerConnection:
             return False
         whole = isinstance(request, HttpRequest) and await self._skip_body()
         await self._respond(
-            rejection_to_response(answer) if isinstance(answer, HttpRejection) else answer, last=not whole
+            rejection_to_response(answer) if isinstance(answer, HttpRejection) else answer, close_connection=not whole
         )
         self._pending.discard(self)
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
@@ -236,13 +236,13 @@ class HttpServerConnection:
         return False
 
     # --- writing ---------------------------------------------------------------------------------------------------
-    async def _respond(self, response: Response, *, last: bool) -> None:
-        """Write a response. If `last` is set, the connection is closed afterward."""
+    async def _respond(self, response: Response, *, close_connection: bool) -> None:
+        """Write a response. If `close_connection` is set, the connection is closed afterward."""
         body = response.body
         headers = [*response.headers, ("Date", formatdate(usegmt=True))]
         if isinstance(body, bytes) and response.status not in BODYLESS_STATUSES:
             headers.append(("Content-Length", str(len(body))))
-        if last:
+        if close_connection:
             headers.append(("Connection", "close"))
         reason = REASON_PHRASES.get(response.status, b"")
         head = h11.Response(status_code=response.status, headers=headers, reason=reason)
@@ -256,7 +256,7 @@ class HttpServerConnection:
             if not await send_stream(body, self._send_stream_chunk, self._wait_for_hangup):
                 return
             await self._send_events(h11.EndOfMessage())
-        if last:
+        if close_connection:
             await self._drain_before_close()
 
     async def _send_events(self, *events: h11.Event) -> None:
@@ -268,9 +268,9 @@ class HttpServerConnection:
             with trio.fail_after(self._limits.take_s):
                 await self._stream.send_all(data[start : start + SEND_CHUNK_BYTES])
 
-    async def _send_stream_chunk(self, part: bytes) -> None:
+    async def _send_stream_chunk(self, chunk: bytes) -> None:
         """Write a chunk of a streaming response, without a timeout."""
-        await self._stream.send_all(self._http.send(h11.Data(data=part)) or b"")
+        await self._stream.send_all(self._http.send(h11.Data(data=chunk)) or b"")
 
     async def _wait_for_hangup(self) -> None:
         """Wait until the client closes its side. A pipelined request that arrives early is kept for later."""
@@ -296,8 +296,8 @@ class HttpServerConnection:
 class _RequestBody:
     """The `Body` of the current request."""
 
-    def __init__(self, exchange: HttpServerConnection) -> None:
-        self._exchange = exchange
+    def __init__(self, connection: HttpServerConnection) -> None:
+        self._exchange = connection
 
     async def read(self, limit: int = BODY_BYTES_MAX) -> bytes | HttpRejection:
         body, size = bytearray(), 0

@@ -70,9 +70,9 @@ def split_version(path: str) -> tuple[tuple[int, int] | None, str]:
     return (int(found[1]), int(found[2])), path[found.end() :] or "/"
 
 
-def _match_pattern(pattern: tuple[str, ...], parts: list[str]) -> dict[str, str] | None:
+def _match_pattern(pattern: tuple[str, ...], path_segments: list[str]) -> dict[str, str] | None:
     parameters = {}
-    for wanted, part in zip(pattern, parts, strict=True):
+    for wanted, part in zip(pattern, path_segments, strict=True):
         if wanted.startswith("{"):
             if not part:
                 return None

@@ -45,13 +45,13 @@ class _StreamSender:
         self._is_waiting = False
         self._is_half_closed = False
 
-    async def run(self, parts: AsyncGenerator[bytes, None], send: Callable[[bytes], Awaitable[None]]) -> bool:
+    async def run(self, chunks: AsyncGenerator[bytes, None], send: Callable[[bytes], Awaitable[None]]) -> bool:
         with self._scope:
             try:
-                async with aclosing(parts):
+                async with aclosing(chunks):
                     while True:
                         self._update_deadline(is_waiting=True)
-                        part = await anext(parts, None)
+                        part = await anext(chunks, None)
                         self._update_deadline(is_waiting=False)
                         if part is None:
                             return True

@@ -28,9 +28,9 @@ def get_registry_auth(spec: ServiceSpec) -> str:
     return runtime.registry_auth if isinstance(runtime, ContainerSpec) else ""
 
 
-def replace_registry_auth(spec: ServiceSpec, login: str) -> ServiceSpec:
+def replace_registry_auth(spec: ServiceSpec, registry_auth: str) -> ServiceSpec:
     """Return the spec with these registry credentials. A spec that does not run a container is returned unchanged."""
     runtime = spec.task.runtime
-    if not isinstance(runtime, ContainerSpec) or runtime.registry_auth == login:
+    if not isinstance(runtime, ContainerSpec) or runtime.registry_auth == registry_auth:
         return spec
-    return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, registry_auth=login)))
+    return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, registry_auth=registry_auth)))

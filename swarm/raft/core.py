@@ -29,7 +29,7 @@ while earlier writes are in flight. Three rules make this safe.
 be saved before it is applied. It replaces both the log and the application state.
 
 After a restart, pass the on-disk state to the constructor. A member that is about to join starts empty and waits for
-the leader to contact it. A restarting member should pass `wary`, because its disk may have been rolled back
+the leader to contact it. A restarting member should pass `use_startup_guard`, because its disk may have been rolled back
 undetectably. If its disk may have lost votes or acknowledgments, pass `is_recovering`: the member then stays silent
 until `finish_recovery` is called (see `recovery.py`). A core that has raised `InvariantBroken` must not be used again.
 
@@ -79,7 +79,7 @@ _LEADER_MESSAGE_TYPES = (Append, Heartbeat, Commit, SnapshotChunk, TimeoutNow)
 
 
 class Raft(RaftView):
-    """One Raft member, initialized from its on-disk state: `hard_state`, `stored` (the latest snapshot) and `entries`."""
+    """One Raft member, initialized from its on-disk state: `hard_state`, `snapshot_meta` and `entries`."""
 
     def __init__(
         self,
@@ -88,18 +88,20 @@ class Raft(RaftView):
         random: RandomIntFunction,
         config: Config | None = None,
         hard_state: HardState | None = None,
-        stored: SnapshotMeta | None = None,
+        snapshot_meta: SnapshotMeta | None = None,
         entries: Sequence[Entry] = (),
         is_recovering: bool = False,
-        wary: bool = False,
+        use_startup_guard: bool = False,
     ) -> None:
         hard_state = hard_state or HardState()
-        log = Log(stored or SnapshotMeta(), entries, hard_state.commit)
+        log = Log(snapshot_meta or SnapshotMeta(), entries, hard_state.commit)
         if raft_id == NO_MEMBER:
             raise ValueError("0 is not a valid Raft ID")
         self._state = RaftState(raft_id, config or Config(), random, hard_state, log)
         self._state.is_recovering = is_recovering
-        self._state.wary_until = self._state.config.election_ticks * election.STARTUP_GUARD_TIMEOUTS if wary else 0
+        self._state.startup_guard_until = (
+            self._state.config.election_ticks * election.STARTUP_GUARD_TIMEOUTS if use_startup_guard else 0
+        )
         self._ready_number = 0
         self._unpersisted: deque[Ready] = deque()
         self._reported_term_and_vote = (hard_state.term, hard_state.vote)

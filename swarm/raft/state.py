@@ -78,7 +78,7 @@ class RaftState:
         """True if this member may have lost votes or acknowledgments. It does not participate until `finish_recovery`
         is called.
         """
-        self.wary_until = 0
+        self.startup_guard_until = 0
         """The tick at which the startup guard expires. The guard makes a newly started member campaign only if no voter
         rejects its pre-vote. The guard ends early once a leader is known.
         """
@@ -197,7 +197,7 @@ class RaftState:
         disk may have been rolled back undetectably, in which case a majority that includes this member cannot be
         trusted.
         """
-        return self.ticks < self.wary_until
+        return self.ticks < self.startup_guard_until
 
     def can_vote_for(self, last_index: Index, last_term: Term) -> bool:
         """Return True if a candidate with this last entry is up to date enough to get this member's vote (paper 5.4.1)."""
@@ -266,7 +266,7 @@ class RaftState:
     def _set_leader(self, leader: RaftId) -> None:
         if leader == self.leader:
             return
-        self.leader, self.wary_until = leader, 0
+        self.leader, self.startup_guard_until = leader, 0
         # Pending reads depended on the previous leader. Fail the local ones so that the caller can retry them.
         lost = [context for who, context in self._iter_leader_reads() if who == self.id]
         self.reads_failed.extend([*lost, *sorted(self.reads_forwarded)])

@@ -179,15 +179,15 @@ class Actor:
         self._nursery.start_soon(_run_job, JobContext(cell, call), scope, function, args, name=label)
         return scope
 
-    def call_later(self, pause_s: float, function: Callable[..., object], *args: Any) -> trio.CancelScope:
-        """Call `function(*args)` in a turn of this actor after `pause_s` seconds. Return a cancel scope that cancels
+    def call_later(self, delay_s: float, function: Callable[..., object], *args: Any) -> trio.CancelScope:
+        """Call `function(*args)` in a turn of this actor after `delay_s` seconds. Return a cancel scope that cancels
         the call.
 
         Like a handler, the function may be async.
         """
 
         async def call_after_delay() -> None:
-            await trio.sleep(pause_s)
+            await trio.sleep(delay_s)
             await self.tell_self(self._make_callback(scope, function, args))
 
         scope = self.job(call_after_delay, name=getattr(function, "__name__", "call"))
@@ -226,18 +226,18 @@ class Actor:
         """Schedule `function(*args)` to run in a separate turn. Use this from turns or callbacks; see `post_self`."""
         self.post_self(self._make_callback(_NEVER_CANCELED_SCOPE, function, args))
 
-    def ask_then(self, ref: LocalRef, request: Request[R], then: Callable[[Call[R]], Message]) -> None:
-        """Send a request without starting a job to wait for it. `then` converts the completed call into a message for
+    def ask_then(self, ref: LocalRef, request: Request[R], make_message: Callable[[Call[R]], Message]) -> None:
+        """Send a request without starting a job to wait for it. `make_message` converts the completed call into a message for
         this actor.
 
-        There is no timeout, so use this only with actors that always reply or reject in bounded time. `then` runs in
+        There is no timeout, so use this only with actors that always reply or reject in bounded time. `make_message` runs in
         the other actor's turn and must not touch any state. As with a job, the request is canceled if this actor stops
         or crashes.
         """
 
         def handle_done(call: Call[R]) -> None:
             self._pending_calls.pop(call, None)
-            self.post_self(then(call))
+            self.post_self(make_message(call))
 
         try:
             call = ref.deliver(request, caller=LOCAL_CALLER, deadline=NO_DEADLINE, chain=NO_CHAIN, on_done=handle_done)
@@ -314,13 +314,13 @@ async def _run_job(
 
 
 async def _run_and_reply(
-    later: Later[R], caller: Caller, function: Callable[..., Awaitable[R]], args: tuple[Any, ...]
+    deferred_reply: Later[R], caller: Caller, function: Callable[..., Awaitable[R]], args: tuple[Any, ...]
 ) -> None:
     replying_job.set((trio.lowlevel.current_task(), caller))
     try:
         with unwrap_swarm_errors():
             value = await function(*args)
     except SwarmError as refusal:
-        later.fail(refusal)
+        deferred_reply.fail(refusal)
     else:
-        later.answer(value)
+        deferred_reply.answer(value)

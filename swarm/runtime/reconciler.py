@@ -3,15 +3,15 @@
 The actor knows the desired state, which can change at any time. The host is slow, can fail, and may be modified by
 others. A `Reconciler` sits between the two:
 
-    trigger() ──> apply() ──────> operation ──────> ended(outcome)
-                  plans the work  changes the host  records the result
-                  in a turn       in a job          in a turn
-                     ^                                   │
-                     └── delay, after another change <───┘
+    trigger() ──> plan_operation ──> operation ──────> on_finished(outcome)
+                  plans the work     changes the host  records the result
+                  in a turn          in a job          in a turn
+                     ^                                      │
+                     └── delay, after another change <──────┘
                          or a failure
 
-- Only one operation runs at a time. Changes made in the meantime are coalesced, and the next `apply` sees them all.
-  `apply` must therefore compare the desired state with the actual state; it is not told what changed.
+- Only one operation runs at a time. Changes made in the meantime are coalesced, and the next `plan_operation` sees
+  them all. It must therefore compare the desired state with the actual state; it is not told what changed.
 - A failed operation is retried with exponential backoff, so it must be idempotent even after a partial run.
 - An error is reported only when it differs from the previous one, not on every attempt.
 
@@ -67,25 +67,25 @@ class Reconciler(Generic[T, E]):
     def __init__(
         self,
         actor: Actor,
-        apply: Callable[[], Operation[T] | None],
-        ended: Callable[[T | E], None],
-        report: Callable[[str], None],
+        plan_operation: Callable[[], Operation[T] | None],
+        on_finished: Callable[[T | E], None],
+        report_error: Callable[[str], None],
         retry: ReconcileRetryPolicy[E],
-        gather_s: float = 0.0,
+        min_interval_s: float = 0.0,
     ) -> None:
         """Create a reconciler for `actor`.
 
-        `apply` returns the operation that brings about the current desired state, or None if there is nothing to do.
-        `ended` receives the operation's result or exception, and `report` receives the message of each new error. An
-        operation starts at least `gather_s` seconds after the previous one ended, so the first change after an idle
-        period is not delayed.
+        `plan_operation` returns the operation that brings about the current desired state, or None if there is nothing
+        to do. `on_finished` receives the operation's result or exception, and `report_error` receives the message of
+        each new error. An operation starts at least `min_interval_s` seconds after the previous one ended, so the
+        first change after an idle period is not delayed.
         """
         self._actor = actor
-        self._apply = apply
-        self._on_ended = ended
-        self._report = report
+        self._apply = plan_operation
+        self._on_ended = on_finished
+        self._report = report_error
         self._retry = retry
-        self._gather_s = gather_s
+        self._min_interval_s = min_interval_s
         self.problem = ""
         """The error message of the last operation, or an empty string if it succeeded."""
         self.is_busy = False
@@ -111,7 +111,7 @@ class Reconciler(Generic[T, E]):
         self._schedule_next()
 
     def requeue_after(self, delay_s: float) -> None:
-        """Reconcile again after `delay_s` seconds, even if nothing changes. Call this from the `ended` callback if
+        """Reconcile again after `delay_s` seconds, even if nothing changes. Call this from the `on_finished` callback if
         other programs may modify the host.
         """
         self._rerun_at = trio.current_time() + delay_s
@@ -165,7 +165,7 @@ class Reconciler(Generic[T, E]):
 
     def _finish_operation(self, outcome: T | E, error_message: str) -> None:
         now, before, self.problem = trio.current_time(), self.problem, error_message
-        self._earliest_start_at = now + self._gather_s
+        self._earliest_start_at = now + self._min_interval_s
         self.failures = self.failures + 1 if error_message else 0
         if error_message:
             self._rerun_at = now + self._retry.compute_delay_s(self.failures)

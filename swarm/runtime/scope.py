@@ -204,11 +204,11 @@ class Scope:
         self._ended.set()
 
 
-async def run_shielded(clean_up: Callable[[], Awaitable[object]]) -> None:
+async def run_shielded(cleanup: Callable[[], Awaitable[object]]) -> None:
     """Run a cleanup function even if the caller has been canceled, with a timeout of `CLEANUP_TIMEOUT_S`."""
     with trio.move_on_after(CLEANUP_TIMEOUT_S) as limit:
         limit.shield = True
-        await clean_up()
+        await cleanup()
 
 
 ScopeChild: TypeAlias = ActorCell | Scope

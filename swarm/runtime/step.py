@@ -91,14 +91,14 @@ class step:
                 _step.is_open = False
 
 
-def _drain_queues(first: deque[InlineRunner], last: deque[InlineRunner]) -> None:
+def _drain_queues(normal_queue: deque[InlineRunner], last_queue: deque[InlineRunner]) -> None:
     budget_ends_at = trio.current_time() + STEP_BUDGET_S
     for _ in range(STEP_RUNS_MAX):
-        (first or last).popleft().run_inline()
-        if not (first or last):
+        (normal_queue or last_queue).popleft().run_inline()
+        if not (normal_queue or last_queue):
             return
         if trio.current_time() >= budget_ends_at:
             break
     # The budget is used up, so hand the rest to their own tasks.
-    while first or last:
-        (first or last).popleft().wake_task()
+    while normal_queue or last_queue:
+        (normal_queue or last_queue).popleft().wake_task()

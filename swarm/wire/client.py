@@ -61,7 +61,7 @@ class LocalClient:
     def __init__(self, path: str) -> None:
         self.path = path
         self._socket: socket.socket | None = None
-        self._mux = Mux(dialler=True)
+        self._mux = Mux(is_dialer=True)
         self._buffer = bytearray()
         self._events: deque[Any] = deque()
 
@@ -142,21 +142,21 @@ class LocalClient:
             return
         self.close()  # the daemon may have sent GoAway after its last reply; no new call has started yet
         self._socket = _connect_socket(self.path)
-        self._mux = Mux(dialler=True)
+        self._mux = Mux(is_dialer=True)
         self._mux.send_hello(f"{os.getpid()}-{id(self)}-{monotonic_seconds()}", SINGLE_LANE_NAME)
         self._buffer.clear()
         self._events.clear()
 
-    def _next_event_or_idle(self, call: int, deadline: float, idle: Callable[[], None] | None) -> Any:
-        """Return the next event like `_next_event`, calling `idle` whenever nothing has arrived for `IDLE_INTERVAL_S`."""
-        while idle is not None and (pause_end := monotonic_seconds() + IDLE_INTERVAL_S) < deadline:
+    def _next_event_or_idle(self, call_number: int, deadline: float, on_idle: Callable[[], None] | None) -> Any:
+        """Return the next event like `_next_event`, calling `on_idle` whenever nothing has arrived for `IDLE_INTERVAL_S`."""
+        while on_idle is not None and (pause_end := monotonic_seconds() + IDLE_INTERVAL_S) < deadline:
             try:
-                return self._next_event(call, pause_end)
+                return self._next_event(call_number, pause_end)
             except TimeoutError:
-                idle()
-        return self._next_event(call, deadline)
+                on_idle()
+        return self._next_event(call_number, deadline)
 
-    def _next_event(self, call: int, deadline: float) -> Any:
+    def _next_event(self, call_number: int, deadline: float) -> Any:
         """Return the next event of a call. Raises `TimeoutError` at the deadline, and `SwarmError` if the call fails."""
         while True:
             self._flush_outbox()
@@ -165,7 +165,7 @@ class LocalClient:
                 if isinstance(event, GoAwayReceived):
                     self.close()
                     raise SwarmError(ErrorCode.UNAVAILABLE, f"the daemon ended the connection: {event.reason}")
-                if getattr(event, "call", 0) != call:
+                if getattr(event, "call", 0) != call_number:
                     continue  # belongs to an earlier call that was canceled
                 if isinstance(event, CallFailed):
                     raise error_from_wire(event.code, event.text, event.details)

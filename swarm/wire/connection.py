@@ -33,10 +33,10 @@ class Connection:
     Calls may be made before a transport is attached; they wait in the bounded outbox.
     """
 
-    def __init__(self, link: AnyLink, lane: str, *, dialler: bool, limits: MuxLimits) -> None:
+    def __init__(self, link: AnyLink, lane: str, *, is_dialer: bool, limits: MuxLimits) -> None:
         self.link = link
         self.lane = lane
-        self.mux = m.Mux(dialler=dialler, limits=limits)
+        self.mux = m.Mux(is_dialer=is_dialer, limits=limits)
         self.up = trio.Event()
         """The event that is set when the peer's Hello arrives or the connection closes."""
         self.heard = 0

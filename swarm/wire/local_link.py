@@ -74,7 +74,7 @@ async def open_link_over_transport(
     async with trio.open_nursery() as nursery:
         owner = _ClientLinkOwner(nursery, handler)
         session = f"{os.getpid()}-{id(owner)}-{monotonic_seconds()}"
-        link = Link(owner, LOCAL, address, session, dialler=True, single=True)
+        link = Link(owner, LOCAL, address, session, is_dialer=True, is_single_lane=True)
         owner.start_connection(link, link.add_connection(SINGLE_LANE), transport, ())
         try:
             yield DaemonLink(link)
@@ -117,12 +117,12 @@ class _ClientLinkOwner:
         incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "this client does not accept calls"))
 
     def start_connection(
-        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+        self, link: Link, connection: Connection, transport: Transport, initial_frames: Sequence[Frame]
     ) -> None:
 
         async def run_connection() -> None:
             link.on_connection_started()
-            link.on_connection_stopped(await connection.run(transport, first))
+            link.on_connection_stopped(await connection.run(transport, initial_frames))
 
         self._nursery.start_soon(run_connection)
 

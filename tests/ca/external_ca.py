@@ -57,7 +57,7 @@ def _cross_sign(request: bytes, extensions: list[dict[str, Any]], root: bytes, k
         old.subject, csr.subject, csr.public_key(), 7, old.not_valid_before_utc, old.not_valid_after_utc
     )
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    builder = builder.add_extension(build_key_usage(authority=True), critical=True)
+    builder = builder.add_extension(build_key_usage(is_ca=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(csr.public_key()), critical=False)
     builder = builder.add_extension(build_authority_key_id(old), critical=False)
     return sign_certificate(builder, load_authority_key(key)).public_bytes(Encoding.PEM)

@@ -102,7 +102,7 @@ class Node:
             random=self.net.chance(self.id),
             config=self.net.config,
             hard_state=disk.hard_state,
-            stored=disk.snapshot.meta,
+            snapshot_meta=disk.snapshot.meta,
             entries=list(disk.entries),
             is_recovering=self.has_gap,
         )

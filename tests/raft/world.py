@@ -59,7 +59,7 @@ class Lab:
             hard_state=HardState(term, vote, commit),
             entries=[*first, *entries],
             is_recovering=is_recovering,
-            wary=wary,
+            use_startup_guard=wary,
         )
         self.readies: list[Ready] = []
         self.disk_works = True

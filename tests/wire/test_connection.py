@@ -111,7 +111,7 @@ def make_connection(
     link: Any = SimpleNamespace(
         session="session", make_closed_error=make_closed_error, handler=SimpleNamespace(handle=handle)
     )
-    return Connection(link, "control", dialler=True, limits=limits)
+    return Connection(link, "control", is_dialer=True, limits=limits)
 
 
 def make_open_frame(number: int, kind: int, window: int = 0) -> Open:

@@ -61,7 +61,7 @@ def use_credentials(node: NodeContext, credentials: Credentials) -> None:
     before = node.router.me
     if has_dropped_root_ca(node.credentials.root_pem, credentials.root_pem):
         node.links.close_where(
-            lambda link: not link.dialler and link.peer.role is not PeerRole.LOCAL, ROOT_REPLACED_MESSAGE
+            lambda link: not link.is_dialer and link.peer.role is not PeerRole.LOCAL, ROOT_REPLACED_MESSAGE
         )
     node.credentials = credentials
     node.net.set_credentials(credentials)

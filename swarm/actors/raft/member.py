@@ -92,10 +92,10 @@ class RaftMember(Actor):
             random=self._entropy.integer,
             config=Config(),
             hard_state=recovered.hard_state,
-            stored=recovered.snapshot,
+            snapshot_meta=recovered.snapshot,
             entries=recovered.entries,
             is_recovering=bool(recovered.gap),
-            wary=True,
+            use_startup_guard=True,
         )
         peers = RaftPeers(self._local_member, self._links, self, self._entropy)
         for member in self._start.members:

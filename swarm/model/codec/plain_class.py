@@ -91,17 +91,22 @@ def generate_class_decoder(cls: type[Any], get_hook: GetHook) -> Callable[[Any, 
 
 
 def _generate_field_expression(
-    cls: type[Any], i: int, field: attrs.Attribute[Any], scope: dict[str, Any], get_hook: GetHook
+    cls: type[Any], field_index: int, field: attrs.Attribute[Any], scope: dict[str, Any], get_hook: GetHook
 ) -> str:
     kind = unwrap_newtype(field.type)
     field_label = repr(f"{cls.__name__}.{field.name}")
     if kind in _EXACT_MATCH_TYPES:
-        return f"(v if type(v := values[{i}]) is {kind.__name__} else wrong({field_label}, {kind.__name__}, v))"
+        return (
+            f"(v if type(v := values[{field_index}]) is {kind.__name__} else wrong({field_label}, {kind.__name__}, v))"
+        )
     if kind is float:
-        return f"(v if type(v := values[{i}]) is float else float(v) if type(v) is int else wrong({field_label}, float, v))"
-    scope[f"hook{i}"] = get_hook(field.type)
-    scope[f"type{i}"] = field.type
-    return f"hook{i}(values[{i}], type{i})"
+        return (
+            f"(v if type(v := values[{field_index}]) is float else float(v) if type(v) is int else "
+            f"wrong({field_label}, float, v))"
+        )
+    scope[f"hook{field_index}"] = get_hook(field.type)
+    scope[f"type{field_index}"] = field.type
+    return f"hook{field_index}(values[{field_index}], type{field_index})"
 
 
 def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:

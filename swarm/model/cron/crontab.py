@@ -122,9 +122,9 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
     )
 
 
-def _parse_cron_field(field: _CronField, word: str, service_name: str) -> frozenset[int]:
+def _parse_cron_field(field: _CronField, field_text: str, service_name: str) -> frozenset[int]:
     found: set[int] = set()
-    for part in dict.fromkeys(word.split(",")):
+    for part in dict.fromkeys(field_text.split(",")):
         match = _FIELD_ITEM_PATTERN.fullmatch(part)
         if match is None:
             raise ValueError(

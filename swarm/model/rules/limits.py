@@ -95,16 +95,18 @@ class _ExceededLimit:
     message: str
 
 
-def find_length_problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> Iterator[str]:
+def find_length_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = None) -> Iterator[str]:
     """Yield a message for the first size limit that the spec exceeds, if any. This takes a few milliseconds.
 
-    `former` is the stored spec that `spec` would replace. An earlier release may have had higher limits. If `former`
-    already exceeds a limit, `spec` may therefore exceed it too, but not by more.
+    `previous_spec` is the stored spec that `spec` would replace. An earlier release may have had higher limits. If
+    `previous_spec` already exceeds a limit, `spec` may therefore exceed it too, but not by more.
     """
     tolerated: dict[Hashable, int] | None = None
     for excess in _find_exceeded_limits(spec):
         if tolerated is None:
-            tolerated = {} if former is None else {one.subject: one.size for one in _find_exceeded_limits(former)}
+            tolerated = (
+                {} if previous_spec is None else {one.subject: one.size for one in _find_exceeded_limits(previous_spec)}
+            )
         if excess.size > tolerated.get(excess.subject, 0):
             yield excess.message
             return  # later checks are cheap only if the earlier ones have passed

@@ -113,10 +113,10 @@ def _check_file_name(kind: FileKind, name: str) -> Iterator[str]:
         yield f"{kind.value} name {quote_input(name)} is not allowed: use {allowed}"
 
 
-def _check_file_target(label: str, reference: FileReference, container: ContainerSpec | None) -> Iterator[str]:
+def _check_file_target(file_label: str, reference: FileReference, container: ContainerSpec | None) -> Iterator[str]:
     target, path = reference.target or reference.name, reference.container_path
     if container is None:
         if "/" in target or "\0" in target or target in (".", ".."):
-            yield f"{label}: target {quote_input(target)} is a path; a task that is not a container needs a plain file name"
+            yield f"{file_label}: target {quote_input(target)} is a path; a task that is not a container needs a plain file name"
     elif "\0" in target or target.startswith("//") or path == "/" or normpath(path) != path:
-        yield f"{label}: target {quote_input(target)} is not the path of a file: remove '.', '..' and redundant slashes"
+        yield f"{file_label}: target {quote_input(target)} is not the path of a file: remove '.', '..' and redundant slashes"

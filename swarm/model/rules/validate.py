@@ -88,19 +88,19 @@ def find_name_problem(name: str, object_kind: str = "service") -> str | None:
     return None
 
 
-def find_spec_problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> list[str]:
+def find_spec_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = None) -> list[str]:
     """Return the first `REPORTED_PROBLEMS_MAX` problems of a spec, in field order. The list is empty if the spec is valid.
 
-    Problems that the stored spec `former` also has are omitted, because an earlier release accepted them and it must
+    Problems that the stored spec `previous_spec` also has are omitted, because an earlier release accepted them and it must
     remain possible to update the service.
     """
     # Check the sizes first, so that the other checks never parse an oversized spec.
-    if too_long := list(find_length_problems(spec, former)):
+    if too_long := list(find_length_problems(spec, previous_spec)):
         return too_long
     found = _iter_spec_problems(spec)
-    if former is not None:
+    if previous_spec is not None:
         # The stored spec is validated lazily, only if the new spec has a problem.
-        list_known = cache(lambda: set(_iter_spec_problems(former)))
+        list_known = cache(lambda: set(_iter_spec_problems(previous_spec)))
         found = (problem for problem in found if problem not in list_known())
     shown = list(islice(found, REPORTED_PROBLEMS_MAX))
     return [*shown, "and more"] if next(found, None) is not None else shown

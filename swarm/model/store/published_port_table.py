@@ -55,13 +55,15 @@ class PublishedPortTable:
 
 
 def _remove_service_ports(
-    mesh: dict[HostPort, ServiceId], nodes: dict[HostPort, dict[ServiceId, None]], service: Service
+    ingress_owners: dict[HostPort, ServiceId],
+    host_port_consumers: dict[HostPort, dict[ServiceId, None]],
+    service: Service,
 ) -> None:
     for port in list_ingress_ports(service.spec):
         key = (port.protocol.value, port.published)
-        if mesh.get(key) == service.id:  # another service in the same transaction may have taken the port
-            del mesh[key]
+        if ingress_owners.get(key) == service.id:  # another service in the same transaction may have taken the port
+            del ingress_owners[key]
     for key in list_host_ports(service.spec):
-        nodes[key].pop(service.id)
-        if not nodes[key]:
-            del nodes[key]
+        host_port_consumers[key].pop(service.id)
+        if not host_port_consumers[key]:
+            del host_port_consumers[key]

@@ -41,7 +41,7 @@ class Store(StoreTables):
 
     __slots__ = ()
 
-    def apply(self, groups: Sequence[Transaction], index: Version) -> tuple[list[TransactionResult], list[Event]]:
+    def apply(self, transactions: Sequence[Transaction], index: Version) -> tuple[list[TransactionResult], list[Event]]:
         """Apply one committed entry. Return a result for each transaction, and an event for each changed object, in order.
 
         `index` is the entry's Raft index, and becomes the version of every changed object. Raises `ValueError` if it is
@@ -52,7 +52,7 @@ class Store(StoreTables):
         self._version = index
         results: list[TransactionResult] = []
         events: list[Event] = []
-        for transaction in groups:
+        for transaction in transactions:
             change = transaction[0] if len(transaction) == 1 else None
             # The types are final: an identity test is cheaper than a match, and this loop runs 200,000 times a second.
             if type(change) is Assign:
@@ -114,9 +114,9 @@ class Store(StoreTables):
     def _create_task(self, task: Task, index: Version, events: list[Event]) -> TransactionResult:
         refusal = validate_new_task(
             task,
-            exists=task.id in self._tasks,
-            service=task.service_id in self._services,
-            revision=self.get_revision_entry(task.service_id, task.revision) is not None,
+            task_exists=task.id in self._tasks,
+            service_exists=task.service_id in self._services,
+            revision_exists=self.get_revision_entry(task.service_id, task.revision) is not None,
         )
         if refusal is None:
             after = copy_with_version(task, index)

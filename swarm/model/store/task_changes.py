@@ -15,16 +15,18 @@ _copy_with_wait = make_copier(Task, "waits_for", "version")
 _copy_with_running_at = make_copier(TaskStatus, "running_at")
 
 
-def validate_new_task(task: Task, *, exists: bool, service: bool, revision: bool) -> TransactionRefusal | None:
-    """Return the reason for refusing a new task, or None if it is valid. The flags `exists`, `service` and `revision`
-    say whether the task, its service and its revision are already stored.
+def validate_new_task(
+    task: Task, *, task_exists: bool, service_exists: bool, revision_exists: bool
+) -> TransactionRefusal | None:
+    """Return the reason for refusing a new task, or None if it is valid. The flags say whether
+    the task, its service and its revision are already stored.
     """
-    if exists:
+    if task_exists:
         return make_exists_refusal(Kind.TASK, task.id)
-    if not service:
+    if not service_exists:
         text = f"task {task.id} refers to service {task.service_id}, which no longer exists"
         return TransactionRefusal(RefusalCode.NOT_FOUND, Kind.SERVICE, task.service_id, text)
-    if not revision:
+    if not revision_exists:
         key = make_revision_key(task.service_id, task.revision)
         return TransactionRefusal(
             RefusalCode.NOT_FOUND,

@@ -87,27 +87,27 @@ class NodeTaskTotals:
         assert counts is not None, "cannot deactivate a task that was never counted as active"
         _decrement_count(counts, service_id, 1)
 
-    def hold(self, demand: RevisionEntry, generic: tuple[GenericResource, ...]) -> None:
+    def hold(self, revision_entry: RevisionEntry, generic_claims: tuple[GenericResource, ...]) -> None:
         """Add a task's reservations and host ports."""
-        self.nano_cpus += demand.nano_cpus
-        self.memory_bytes += demand.memory_bytes
-        if demand.host_ports:
+        self.nano_cpus += revision_entry.nano_cpus
+        self.memory_bytes += revision_entry.memory_bytes
+        if revision_entry.host_ports:
             if self._host_ports is None:
                 self._host_ports = {}
-            for port in demand.host_ports:
+            for port in revision_entry.host_ports:
                 self._host_ports[port] = self._host_ports.get(port, 0) + 1
-        for claim in generic:
+        for claim in generic_claims:
             self._hold_generic(claim)
 
-    def release(self, demand: RevisionEntry, generic: tuple[GenericResource, ...]) -> None:
+    def release(self, revision_entry: RevisionEntry, generic_claims: tuple[GenericResource, ...]) -> None:
         """Subtract a task's reservations and host ports, undoing `hold`."""
-        self.nano_cpus -= demand.nano_cpus
-        self.memory_bytes -= demand.memory_bytes
-        if demand.host_ports:
+        self.nano_cpus -= revision_entry.nano_cpus
+        self.memory_bytes -= revision_entry.memory_bytes
+        if revision_entry.host_ports:
             assert self._host_ports is not None, "cannot release a host port that was never reserved"
-            for port in demand.host_ports:
+            for port in revision_entry.host_ports:
                 _decrement_count(self._host_ports, port, 1)
-        for claim in generic:
+        for claim in generic_claims:
             self._release_generic(claim)
 
     def _hold_generic(self, claim: GenericResource) -> None:

@@ -271,9 +271,9 @@ class TransactionValidator:
         key = make_revision_key(task.service_id, task.revision)
         refusal = validate_new_task(
             task,
-            exists=self._find_object(Kind.TASK, task.id) is not None,
-            service=self._find_object(Kind.SERVICE, task.service_id) is not None,
-            revision=self._find_object(Kind.REVISION, key) is not None,
+            task_exists=self._find_object(Kind.TASK, task.id) is not None,
+            service_exists=self._find_object(Kind.SERVICE, task.service_id) is not None,
+            revision_exists=self._find_object(Kind.REVISION, key) is not None,
         )
         if refusal is not None:
             raise TransactionRefusedError(refusal)

@@ -372,23 +372,25 @@ def _format_available_names(entries: Mapping[str, TemplateValue]) -> str:
 
 
 # --- functions -----------------------------------------------------------------------------------------------------
-def _call_index(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+def _call_index(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     if len(operands) != 2 or not isinstance(operands[0], Mapping) or not isinstance(operands[1], str):
-        raise call.make_error(': `index` takes a map and a key, as in {{index .Service.Labels "name"}}')
+        raise evaluator.make_error(': `index` takes a map and a key, as in {{index .Service.Labels "name"}}')
     entries, key = operands[0], operands[1]
     if key not in entries:
-        raise call.make_missing_key_error(
-            key, next((token.text for token in call.tokens if token.kind == "field"), ""), entries
+        raise evaluator.make_missing_key_error(
+            key, next((token.text for token in evaluator.tokens if token.kind == "field"), ""), entries
         )
-    return call.charge(entries[key])
+    return evaluator.charge(entries[key])
 
 
-def _call_join(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+def _call_join(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     texts = [operand for operand in operands if isinstance(operand, str)]
     if not texts or len(texts) != len(operands):
-        raise call.make_error(': `join` takes a separator and strings, as in {{join "-" .Service.Name .Task.Slot}}')
+        raise evaluator.make_error(
+            ': `join` takes a separator and strings, as in {{join "-" .Service.Name .Task.Slot}}'
+        )
     separator, *items = texts
-    call.budget.charge_characters(sum(map(len, items)) + len(separator) * max(0, len(items) - 1))
+    evaluator.budget.charge_characters(sum(map(len, items)) + len(separator) * max(0, len(items) - 1))
     return separator.join(items)
 
 
@@ -397,15 +399,15 @@ def _make_lookup_function(table: str) -> Callable[[_PlaceholderEvaluator, list[T
     unset name.
     """
 
-    def look_up(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+    def look_up(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         if len(operands) != 1 or not isinstance(operands[0], str):
-            raise call.make_error(f': `{table}` takes a name, as in {{{{{table} "name"}}}}')
-        entries, name = call.tables[table], operands[0]
+            raise evaluator.make_error(f': `{table}` takes a name, as in {{{{{table} "name"}}}}')
+        entries, name = evaluator.tables[table], operands[0]
         if name not in entries and table != ENV_FUNCTION_NAME:
-            raise call.make_error(
+            raise evaluator.make_error(
                 f": the task has no {table} {quote_input(name)} (available: {_format_available_names(entries)})"
             )
-        return call.charge(entries.get(name, ""))
+        return evaluator.charge(entries.get(name, ""))
 
     return look_up
 
@@ -417,10 +419,10 @@ def _make_comparison_function(
     returns true if any comparison holds.
     """
 
-    def evaluate(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+    def evaluate(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         texts = [operand for operand in operands if isinstance(operand, str)]
         if len(texts) < 2 or len(texts) != len(operands) or (len(texts) > 2 and name != "eq"):
-            raise call.make_error(f': `{name}` compares two strings, as in {{{{if {name} .Task.Slot "1"}}}}')
+            raise evaluator.make_error(f': `{name}` compares two strings, as in {{{{if {name} .Task.Slot "1"}}}}')
         return any(compare(texts[0], text) for text in texts[1:])
 
     return evaluate
@@ -433,17 +435,17 @@ def _make_logic_function(name: str) -> Callable[[_PlaceholderEvaluator, list[Tem
     they return the last operand.
     """
 
-    def evaluate(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+    def evaluate(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
         if not operands:
-            raise call.make_error(f": `{name}` requires at least one operand")
+            raise evaluator.make_error(f": `{name}` requires at least one operand")
         return next((value for value in operands if bool(value) is (name == "or")), operands[-1])
 
     return evaluate
 
 
-def _call_not(call: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
+def _call_not(evaluator: _PlaceholderEvaluator, operands: list[TemplateValue]) -> TemplateValue:
     if len(operands) != 1:
-        raise call.make_error(": `not` requires exactly one operand")
+        raise evaluator.make_error(": `not` requires exactly one operand")
     return not operands[0]
 
 

@@ -61,12 +61,12 @@ class Mux:
     ones.
     """
 
-    def __init__(self, *, dialler: bool, limits: MuxLimits = DEFAULT_MUX_LIMITS) -> None:
+    def __init__(self, *, is_dialer: bool, limits: MuxLimits = DEFAULT_MUX_LIMITS) -> None:
         self.state = MuxState.NEW
         self.limits = limits
         self.over = ""
         """The reason the connection was closed. Empty while it is open."""
-        self._next_call_number = 1 if dialler else 2
+        self._next_call_number = 1 if is_dialer else 2
         self._parity = self._next_call_number & 1
         self._last_incoming_number = 0
         self._outgoing: dict[int, OpenCall] = {}

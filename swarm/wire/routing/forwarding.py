@@ -205,14 +205,14 @@ class _StreamRelay:
         another leader.
         """
 
-    async def run(self, inlet: RemoteInlet[Any]) -> None:
+    async def run(self, leader_stream: RemoteInlet[Any]) -> None:
         """Relay items until the stream ends."""
         try:
             while True:
-                body = await inlet.receive_body()
+                body = await leader_stream.receive_body()
                 self.begun = True
                 await self.incoming.send(body)
         except trio.EndOfChannel:
             self.incoming.answer()
         finally:
-            inlet.leave()
+            leader_stream.leave()

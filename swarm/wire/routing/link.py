@@ -66,7 +66,7 @@ class LinkOwner(Protocol):
         ...
 
     def start_connection(
-        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+        self, link: Link, connection: Connection, transport: Transport, initial_frames: Sequence[Frame]
     ) -> None:
         """Run a connection in its own task."""
         ...
@@ -80,7 +80,7 @@ class Link:
     """A link to one peer, whose identity `peer` is proven by its certificate."""
 
     def __init__(
-        self, owner: LinkOwner, peer: Peer, address: str, session: str, *, dialler: bool, single: bool
+        self, owner: LinkOwner, peer: Peer, address: str, session: str, *, is_dialer: bool, is_single_lane: bool
     ) -> None:
         self.peer = peer
         self.caller = Caller(peer.node_id, peer.role.value, peer.cluster_id, address, self.ref)
@@ -88,14 +88,14 @@ class Link:
         self.remote_address = address
         """The peer's host:port: the address that was dialed, or the source address of its first connection."""
         self.session = session
-        self.dialler = dialler
-        self.single = single
+        self.is_dialer = is_dialer
+        self.is_single_lane = is_single_lane
         self.owner = owner
         self.connections: dict[str, Connection] = {}
         self.reason = ""
         """The reason the link was closed. Empty while it is open."""
         self._running = 0
-        self._limits = ANONYMOUS_MUX_LIMITS if peer.role is PeerRole.ANONYMOUS and not dialler else DEFAULT_MUX_LIMITS
+        self._limits = ANONYMOUS_MUX_LIMITS if peer.role is PeerRole.ANONYMOUS and not is_dialer else DEFAULT_MUX_LIMITS
         self._closing = trio.Event()
         self._closed = trio.Event()
 
@@ -115,9 +115,9 @@ class Link:
         """Whether calls can be made on the link."""
         return not self.reason
 
-    def ref(self, to: str) -> RemoteRef:
-        """Return a reference to the peer's actor named `to`."""
-        return RemoteRef(self, to)
+    def ref(self, actor_name: str) -> RemoteRef:
+        """Return a reference to the peer's actor named `actor_name`."""
+        return RemoteRef(self, actor_name)
 
     async def wait_closed(self) -> str:
         """Wait until the link has closed, and return the reason."""
@@ -145,15 +145,15 @@ class Link:
     # --- lanes ------------------------------------------------------------------------------------------------------
     def connection(self, lane: Lane) -> Connection:
         """Return the connection for a lane. Calls are queued on the connection until it is established. Raises UNAVAILABLE."""
-        connection = self.connections.get(SINGLE_LANE if self.single else lane.value)
+        connection = self.connections.get(SINGLE_LANE if self.is_single_lane else lane.value)
         if connection is not None:
             if connection.mux.over:
                 raise self.make_closed_error(connection.mux.over)
             return connection
-        if self.reason or self.single:
+        if self.reason or self.is_single_lane:
             raise self.make_closed_error()
         connection = self.add_connection(lane.value)
-        if self.dialler:
+        if self.is_dialer:
             self.owner.dial_lane(self, connection)
         else:
             self._request_lane(lane.value)
@@ -161,7 +161,7 @@ class Link:
 
     def add_connection(self, lane: str) -> Connection:
         """Add a connection for a lane that has none. Its transport is attached later."""
-        connection = Connection(self, lane, dialler=self.dialler, limits=self._limits)
+        connection = Connection(self, lane, is_dialer=self.is_dialer, limits=self._limits)
         self.connections[lane] = connection
         return connection
 
@@ -171,7 +171,13 @@ class Link:
         Nothing needs to be done if the lane already exists: either its connection is still being dialed, or the
         connection has closed and the whole link is about to close.
         """
-        if self.dialler and not self.single and self.is_open and lane in LANE_NAMES and lane not in self.connections:
+        if (
+            self.is_dialer
+            and not self.is_single_lane
+            and self.is_open
+            and lane in LANE_NAMES
+            and lane not in self.connections
+        ):
             self.connection(Lane(lane))
 
     def _request_lane(self, lane: str) -> None:
@@ -181,15 +187,15 @@ class Link:
                 connection.kick()
                 return
 
-    def attach(self, lane: str, transport: Transport, first: Sequence[Frame]) -> bool:
-        """Attach a transport to a lane. `first` holds the frames that were already read from it.
+    def attach(self, lane: str, transport: Transport, initial_frames: Sequence[Frame]) -> bool:
+        """Attach a transport to a lane. `initial_frames` holds the frames that were already read from it.
 
         Return False if the lane already has a transport or the link is closed.
         """
         connection = self.connections.get(lane)
         if self.reason or (connection is not None and connection.is_attached):
             return False
-        self.owner.start_connection(self, connection or self.add_connection(lane), transport, first)
+        self.owner.start_connection(self, connection or self.add_connection(lane), transport, initial_frames)
         return True
 
     # --- lifecycle ------------------------------------------------------------------------------------------------------

@@ -84,7 +84,7 @@ class Links:
         lane = SINGLE_LANE if anonymous else Lane.CONTROL.value
         transport = await self._connect(address, anonymous=anonymous, timeout_s=timeout_s)
         session = self._entropy.bytes(SESSION_ID_BYTES).hex()
-        link = Link(self, transport.peer, address, session, dialler=True, single=anonymous)
+        link = Link(self, transport.peer, address, session, is_dialer=True, is_single_lane=anonymous)
         connection = link.add_connection(lane)
         self._dialed[link] = None
         self._nursery.start_soon(self._supervise_link, link)
@@ -195,7 +195,7 @@ class Links:
         link = self._accepted.find(peer, hello.session)
         if link is None:
             single = hello.lane == SINGLE_LANE
-            link = Link(self, peer, transport.remote_address, hello.session, dialler=False, single=single)
+            link = Link(self, peer, transport.remote_address, hello.session, is_dialer=False, is_single_lane=single)
             self._accepted.add(link)
             self._nursery.start_soon(self._supervise_link, link)
         return link
@@ -207,18 +207,18 @@ class Links:
 
     # --- running ----------------------------------------------------------------------------------------------------
     def start_connection(
-        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+        self, link: Link, connection: Connection, transport: Transport, initial_frames: Sequence[Frame]
     ) -> None:
         """Run a connection in its own task."""
         link.on_connection_started()
-        self._nursery.start_soon(self._run_connection, link, connection, transport, first)
+        self._nursery.start_soon(self._run_connection, link, connection, transport, initial_frames)
 
     async def _run_connection(
-        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+        self, link: Link, connection: Connection, transport: Transport, initial_frames: Sequence[Frame]
     ) -> None:
         why = "this node is stopping"
         try:
-            why = await connection.run(transport, first)
+            why = await connection.run(transport, initial_frames)
         finally:
             link.on_connection_stopped(why)
 
@@ -227,7 +227,7 @@ class Links:
             await link.watch()
             await link.wait_closed()
         finally:
-            if link.dialler:
+            if link.is_dialer:
                 self._dialed.pop(link, None)
             else:
                 self._accepted.remove(link)

@@ -145,39 +145,39 @@ class Router:
         """Whether this node is the leader."""
         return self._leading is not None and self._leading()
 
-    def local(self, to: str) -> RoutedRef:
-        """Return a reference to the actor named `to`. Leader-only messages are routed to that actor on the leader, and
+    def local(self, actor_name: str) -> RoutedRef:
+        """Return a reference to the actor named `actor_name`. Leader-only messages are routed to that actor on the leader, and
         all other messages to the local actor.
 
         Callers act with this node's ID and role, and are authorized as they would be over a link.
         """
-        return RoutedRef(self, to)
+        return RoutedRef(self, actor_name)
 
     def find_local_actor(self, name: str) -> LocalRef | None:
         """Return this node's own actor, bypassing authorization, or None if it is not running."""
         return self._actors.get(name)
 
-    def get_actor(self, declared: WireMessage) -> LocalRef:
+    def get_actor(self, declaration: WireMessage) -> LocalRef:
         """Return the local actor that handles a message. Raises UNAVAILABLE with the reason if it is not running."""
-        actor = self._actors.get(declared.to)
+        actor = self._actors.get(declaration.to)
         if actor is not None:
             return actor
-        is_here = declared.at is At.NODE or self.me.role is PeerRole.MANAGER
+        is_here = declaration.at is At.NODE or self.me.role is PeerRole.MANAGER
         text = "this node is starting or stopping" if is_here else NOT_A_MANAGER_MESSAGE
-        raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared))
+        raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declaration))
 
-    async def get_leader_link(self, declared: WireMessage) -> Link:
+    async def get_leader_link(self, declaration: WireMessage) -> Link:
         """Return a link to the leader. Raises NOT_LEADER or UNAVAILABLE with the reason if there is none."""
         if self._leader_link is None:
             starting = self.me.role is PeerRole.MANAGER
             text = "this manager is starting: no leader has been elected yet" if starting else NOT_A_MANAGER_MESSAGE
-            raise SwarmError(ErrorCode.NOT_LEADER, text, make_error_details(declared))
+            raise SwarmError(ErrorCode.NOT_LEADER, text, make_error_details(declaration))
         try:
             with trio.fail_after(LEADER_LINK_TIMEOUT_S):
                 return await self._leader_link()
         except (DialError, trio.TooSlowError) as error:
             text = f"the leader cannot be reached: {str(error) or 'no answer in time'}"
-            raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared)) from error
+            raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declaration)) from error
 
     # --- calls from peers -------------------------------------------------------------------------------------------
     def handle(self, incoming: IncomingCall) -> None:
@@ -279,19 +279,19 @@ class Router:
         except Exception as bug:  # the boundary to peers, as in `handle`
             incoming.fail(self.report_bug(bug, incoming.open.tag))
 
-    def _record_unauthorized(self, declaration: WireMessage, link: AnyLink, refusal: SwarmError) -> None:
+    def _record_unauthorized(self, declaration: WireMessage, link: AnyLink, error: SwarmError) -> None:
         """Add an audit record for a message that was denied because the peer's certificate does not allow it.
 
         Routine traffic from a removed or demoted daemon is not recorded, because the daemon keeps retrying until it
         learns of the change.
         """
-        if refusal.text == LOCAL_ONLY_MESSAGE and declaration.tag in DENIALS_ONLY_TAGS:
+        if error.text == LOCAL_ONLY_MESSAGE and declaration.tag in DENIALS_ONLY_TAGS:
             return  # a command tries some reads on the node first, and then falls back to the user's machine
         is_routine = (
             link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declaration.kinds
         )
         if not (declaration.tag in INTERNAL_MESSAGE_TAGS and link.peer.role in NODES and is_routine):
-            self.audit.record_refusal(link.caller, describe_request(declaration.tag, None), refusal)
+            self.audit.record_refusal(link.caller, describe_request(declaration.tag, None), error)
 
 
 def _allows_stale_read(declaration: WireMessage, body: bytes) -> bool:

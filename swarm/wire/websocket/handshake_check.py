@@ -19,11 +19,11 @@ HANDSHAKE_ROUND_TRIPS = 3
 """The number of round trips that the in-memory handshake runs. A TLS 1.3 handshake needs two."""
 
 
-def find_handshake_error(first: Credentials, second: Credentials) -> str:
+def find_handshake_error(credentials: Credentials, peer_credentials: Credentials) -> str:
     """Return the reason why two nodes with these credentials could not connect, or "" if they can. The handshake is
     tried in both directions.
     """
-    return _try_handshake(first, second) or _try_handshake(second, first)
+    return _try_handshake(credentials, peer_credentials) or _try_handshake(peer_credentials, credentials)
 
 
 def _try_handshake(client_credentials: Credentials, server_credentials: Credentials) -> str:

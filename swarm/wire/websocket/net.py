@@ -141,13 +141,13 @@ class WebsocketNet:
             for each in listeners:
                 await trio.aclose_forcefully(each)
 
-    async def accept(self, raw: ByteStream) -> WebsocketTransport:
+    async def accept(self, raw_stream: ByteStream) -> WebsocketTransport:
         """Perform the TLS and websocket handshakes as the server. Raise `TransportClosed` with the reason on
         failure."""
         if self._server is None:
             raise TransportClosed("this node has no certificate yet")
-        address = self._streams.remote_address(raw)
-        stream, root_dropped = TlsStream(raw, self._server, server_side=True), self._root_dropped
+        address = self._streams.remote_address(raw_stream)
+        stream, root_dropped = TlsStream(raw_stream, self._server, server_side=True), self._root_dropped
         try:
             await stream.do_handshake(self._handshake_queue)
         except trio.BrokenResourceError as error:
@@ -200,9 +200,9 @@ class WebsocketNet:
                 await trio.aclose_forcefully(raw)
 
     async def _run_client_handshakes(
-        self, raw: ByteStream, context: ssl.SSLContext, address: str
+        self, raw_stream: ByteStream, context: ssl.SSLContext, address: str
     ) -> WebsocketTransport:
-        stream = TlsStream(raw, context)
+        stream = TlsStream(raw_stream, context)
         try:
             await stream.do_handshake()
         except trio.BrokenResourceError as error:

@@ -31,9 +31,9 @@ class TlsStream(trio.abc.Stream):
     own messages, and so detect truncation.
     """
 
-    def __init__(self, raw: ByteStream, context: ssl.SSLContext, *, server_side: bool = False) -> None:
-        self.raw = raw
-        self._io = make_raw_io(raw)
+    def __init__(self, raw_stream: ByteStream, context: ssl.SSLContext, *, server_side: bool = False) -> None:
+        self.raw = raw_stream
+        self._io = make_raw_io(raw_stream)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.session: ssl.SSLObject = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         """The OpenSSL session, exposed for access to the peer's certificate."""

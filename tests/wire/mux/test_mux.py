@@ -35,7 +35,7 @@ class Pair:
     """Two multiplexers, `d` (the dialer) and `a` (the acceptor), and the frames in flight between them."""
 
     def __init__(self) -> None:
-        self.sides = {"d": m.Mux(dialler=True, limits=SMALL), "a": m.Mux(dialler=False, limits=SMALL)}
+        self.sides = {"d": m.Mux(is_dialer=True, limits=SMALL), "a": m.Mux(is_dialer=False, limits=SMALL)}
         self.wires: dict[str, deque[f.Frame]] = {"d": deque(), "a": deque()}
 
     def run(self, line: str) -> list[str]:
@@ -145,7 +145,7 @@ def test_every_state_and_frame_pair_is_handled_or_raises_protocol_error() -> Non
         for kind, frame in frames.items():
             if (state, kind) in m._FRAME_HANDLERS or state not in (MuxState.NEW, MuxState.UP, MuxState.OURS_UNUSED):
                 continue
-            mux = m.Mux(dialler=True)
+            mux = m.Mux(is_dialer=True)
             if state is not MuxState.NEW:
                 mux.receive([frames[f.HELLO]])
             if f.OPEN < kind <= f.CANCEL or kind == f.HELLO or state is MuxState.NEW:
@@ -161,7 +161,7 @@ class TwoSides(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         limits = MuxLimits(calls=6, held_bytes=10_000)
-        self.mux = {True: m.Mux(dialler=True, limits=limits), False: m.Mux(dialler=False, limits=limits)}
+        self.mux = {True: m.Mux(is_dialer=True, limits=limits), False: m.Mux(is_dialer=False, limits=limits)}
         self.wire: dict[bool, deque[f.Frame]] = {True: deque(), False: deque()}
         self.up = {True: False, False: False}
         # Each side's view of the calls, keyed by (whether the dialer opened the call, call number).
@@ -294,7 +294,7 @@ TestTwoSides.settings = settings(max_examples=examples(60), stateful_step_count=
 
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=50), st.integers(1, 400))
 def test_batches_are_bounded_and_preserve_order(sizes: list[int], limit: int) -> None:
-    mux = m.Mux(dialler=True)
+    mux = m.Mux(is_dialer=True)
     mux.receive([(f.HELLO, 1, "s", "calls")])
     for number, size in enumerate(sizes):
         mux.open(f.OFFER, str(number), bytes(size))
@@ -323,7 +323,7 @@ _frames = st.one_of(
 
 @given(st.booleans(), st.lists(_frames, max_size=30), st.lists(st.sampled_from([f.ASK, f.STREAM]), max_size=3))
 def test_hostile_peer_causes_only_protocol_errors(dialler: bool, frames: list[f.Frame], ours: list[int]) -> None:
-    mux = m.Mux(dialler=dialler, limits=SMALL)
+    mux = m.Mux(is_dialer=dialler, limits=SMALL)
     mux.receive([(f.HELLO, 1, "s", "calls")])
     for kind in ours:
         mux.open(kind, "t", b"", window=2)

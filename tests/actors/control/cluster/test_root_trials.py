@@ -50,7 +50,7 @@ def test_usable_root_is_accepted(pair: tuple[bytes, bytes]) -> None:
 @pytest.mark.parametrize(
     ("extension", "why"),
     [
-        (build_key_usage(authority=False), "invalid CA certificate"),
+        (build_key_usage(is_ca=False), "invalid CA certificate"),
         (SERVERS, "purpose"),
         (x509.NameConstraints([x509.DNSName("example.com")], None), "permitted subtree"),
     ],

@@ -131,7 +131,7 @@ def test_job_and_pending_task_have_the_fields_that_clients_need() -> None:
 def test_invalid_ulimit_stored_by_an_earlier_version_does_not_break_lists(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(world: World, docker: Docker) -> None:
         with monkeypatch.context() as earlier:
-            earlier.setattr(service_requests, "find_spec_problems", lambda spec, former=None: [])
+            earlier.setattr(service_requests, "find_spec_problems", lambda spec, previous_spec=None: [])
             container = ContainerSpec("busybox", ulimits=("nofile=1k", "core=unlimited", "A=1=1", "nproc=5"))
             await world.ask("m1", CreateService(ServiceSpec("u", TaskSpec(container))))
         (shown,) = await docker.get("/services")
