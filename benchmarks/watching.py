@@ -13,7 +13,7 @@ import time
 from benchmarks.scrape import SHAPES, build_store
 from swarm.actors.control.streams.overview import DirtyIds, build_change_items
 from swarm.actors.node.daemon import GC_THRESHOLDS
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.model.changes import Advance
 from swarm.model.ids import TaskId, Version
 from swarm.model.objects import NEVER, TaskStatus

@@ -17,7 +17,7 @@ from attrs import define, field, frozen
 
 from swarm.actors.meters import Meters
 from swarm.actors.pollers import PollingClientTracker
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TypeVar
 
-from swarm.actors.set_aside import summarize_exception
+from swarm.actors.quarantine import summarize_exception
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)

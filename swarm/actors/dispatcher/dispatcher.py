@@ -30,7 +30,7 @@ from swarm.actors.dispatcher.proposer import ProposalFinished, Proposer, remove_
 from swarm.actors.dispatcher.secret_drivers import PluginDialer, build_secret_request, fetch_secret_content
 from swarm.actors.dispatcher.sessions import AgentSession, AgentSessions
 from swarm.actors.meters import Meters
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event

@@ -11,7 +11,7 @@ import logging
 
 from attrs import define, evolve, field, frozen
 
-from swarm.actors.set_aside import summarize_exception
+from swarm.actors.quarantine import summarize_exception
 from swarm.ca.roots import hash_root_key
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Cluster, ManagerStatus, Node

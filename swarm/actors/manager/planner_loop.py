@@ -20,7 +20,7 @@ from attrs import frozen
 
 from swarm.actors.manager.wakeups import WakeupQueue
 from swarm.actors.meters import PlannerMeter
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.changes import Kind, TransactionResult

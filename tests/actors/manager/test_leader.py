@@ -11,7 +11,7 @@ import trio.testing
 from swarm.actors.context import ManagerContext
 from swarm.actors.manager import leader
 from swarm.actors.meters import Meters
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, Instant, NodeId, Version
 from swarm.model.objects import Cluster, Node

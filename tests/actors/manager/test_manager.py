@@ -13,8 +13,8 @@ from swarm.actors.manager import manager
 from swarm.actors.manager.handle import ManagerHandle
 from swarm.actors.manager.manager import _connect_to_leader, _finalize_addresses, _LeaderScopeRunner, _request_raft_join
 from swarm.actors.meters import Meters
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.raft.messages import Leadership
-from swarm.actors.set_aside import QuarantineRegistry
 from swarm.model.ids import ClusterId, NodeId, RaftId
 from swarm.model.states import Role
 from swarm.plan.usage import UsageTracker

@@ -17,7 +17,7 @@ from swarm.actors.manager.planner_loop import (
     ControlLoop,
     _PlanProposalFinished,
 )
-from swarm.actors.set_aside import QuarantineRegistry
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.model.changes import Advance, Kind, RefusalCode, TransactionRefusal, TransactionResult
 from swarm.model.events import Event

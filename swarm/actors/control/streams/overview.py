@@ -20,9 +20,9 @@ from swarm.actors.control.views import (
     build_service_view,
     build_task_view_with_fallback,
 )
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.render_fallback import render_or_fall_back
-from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event

@@ -15,8 +15,8 @@ from swarm.actors.control.streams.overview import (
     build_change_items,
     follow_cluster,
 )
+from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
-from swarm.actors.set_aside import QuarantineRegistry
 from swarm.model.changes import Advance, Change, Delete, Kind, Update
 from swarm.model.ids import NodeId, RaftId, TaskId, Version
 from swarm.model.objects import NodeStatus, TaskStatus
