@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 ERROR_LENGTH_MAX = 200
 """The maximum number of characters to show of an exception's message, which may contain arbitrary user input."""
 _QUARANTINE_REASON = (
-    "set aside: the managers hit an internal error while planning this object, and will not change it until "
+    "quarantined: the managers hit an internal error while planning this object, and will not change it until "
     "it is updated with `swarm svc update` or the leader runs another version of swarm"
 )
 

@@ -66,7 +66,7 @@ def format_replicas(view: ServiceView) -> str:
 
     `2/2, keeps failing` means that the tasks exit shortly after each start.
     """
-    note = ", set aside" if view.set_aside else ", keeps failing" if view.keeps_failing and view.desired else ""
+    note = ", quarantined" if view.set_aside else ", keeps failing" if view.keeps_failing and view.desired else ""
     text = f"{view.running}/{view.desired}{note}"
     mode = view.service.spec.mode
     if format_mode(mode).endswith("-job"):

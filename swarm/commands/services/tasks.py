@@ -124,7 +124,7 @@ def format_published_ports(status: TaskStatus) -> str:
 def _describe_wait_reason(view: TaskView, now: float) -> str:
     task = view.task
     if view.set_aside and task.is_live:
-        return f"service is set aside: see `swarm svc why {view.service_name}`"
+        return f"service is quarantined: see `swarm svc why {view.service_name}`"
     if due := describe_restart_delay(task, Instant(now)) or task.wait_text:
         return due
     waits = task.status.state <= TaskState.PENDING and task.is_live

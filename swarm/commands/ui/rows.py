@@ -161,7 +161,7 @@ def build_service_row(view: ServiceView, *, is_failing: bool = False) -> Service
 def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: bool) -> tuple[Tone, str]:
     is_job = format_mode(view.service.spec.mode).endswith("-job")
     if view.set_aside:
-        return Tone.BAD, "set aside"
+        return Tone.BAD, "quarantined"
     if update in PAUSED_UPDATE_STATES:
         return Tone.BAD, "update paused" if update is UpdateState.PAUSED else "rollback paused"
     if update in ACTIVE_UPDATE_STATES:

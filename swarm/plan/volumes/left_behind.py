@@ -48,7 +48,7 @@ def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
             found.append(f"this node has its own instance of volume {volume.name}, which no other node shares")
         elif replicas:
             found.append(
-                f"this node has the newest data of volume {volume.name}; {format_list(replicas)} has an older copy"
+                f"this node has the newest data of volume {volume.name}; an older copy is on {format_list(replicas)}"
             )
         else:
             found.append(f"only this node has the data of volume {volume.name}")

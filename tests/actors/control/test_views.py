@@ -99,12 +99,12 @@ def test_tasks_on_a_down_node_do_not_count_as_running(world: World) -> None:
 def test_quarantined_service_is_marked_in_service_and_task_lists(world: World) -> None:
     web_id, other = world.service(web()), world.service(web(name="other"))
     tasks = [find_task(world.store, world.task(id, 1)) for id in (web_id, other)]
-    shown = views.build_task_views(world.store, tasks, lambda id: "set aside: a bug" if id == web_id else "")
+    shown = views.build_task_views(world.store, tasks, lambda id: "quarantined: a bug" if id == web_id else "")
     assert {view.service_name: view.set_aside for view in shown} == {"web": True, "other": False}
     (marked,) = (view for view in shown if view.set_aside)
-    assert _describe_wait_reason(marked, 0.0) == "service is set aside: see `swarm svc why web`"
-    service = views.build_service_view(world.store, find_service(world.store, web_id), "set aside: a bug")
-    assert format_replicas(service).endswith(", set aside")
+    assert _describe_wait_reason(marked, 0.0) == "service is quarantined: see `swarm svc why web`"
+    service = views.build_service_view(world.store, find_service(world.store, web_id), "quarantined: a bug")
+    assert format_replicas(service).endswith(", quarantined")
     assert format_replicas(views.build_service_view(world.store, find_service(world.store, other))) == "0/1"
 
 

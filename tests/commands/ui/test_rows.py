@@ -46,7 +46,7 @@ def make_updating_service(state: UpdateState) -> ServiceView:
         (evolve(SERVICE, running=1, completed=1), Tone.WAITING, "1 missing"),
         (evolve(SERVICE, running=0, completed=3), Tone.IDLE, "completed"),
         (evolve(SERVICE, running=0, desired=0), Tone.IDLE, "stopped"),
-        (evolve(SERVICE, set_aside="a bug"), Tone.BAD, "set aside"),
+        (evolve(SERVICE, set_aside="a bug"), Tone.BAD, "quarantined"),
         (make_updating_service(UpdateState.UPDATING), Tone.BUSY, "updating"),
         (make_updating_service(UpdateState.ROLLBACK_STARTED), Tone.BUSY, "rolling back"),
         (make_updating_service(UpdateState.PAUSED), Tone.BAD, "update paused"),

@@ -106,7 +106,7 @@ def test_leave_warns_of_idle_volumes_and_untracked_state() -> None:
 
 def test_leave_warning_mentions_the_replica_of_a_volume() -> None:
     assert list_leave_warnings(make_replicated_cluster(FailoverPolicy.WAIT).store, W1) == (
-        "this node has the newest data of volume data; w2 has an older copy",
+        "this node has the newest data of volume data; an older copy is on w2",
     )
 
 
