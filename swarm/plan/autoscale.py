@@ -118,23 +118,23 @@ def decide_replicas(
     if history is None or history.replicas != replicas:  # a new leader, or someone else set the count
         history = ScaleHistory(replicas, (ScaleRecommendation(now, replicas, 1.0),))
     wishes = [
-        _recommend_for_metric(metric, found, replicas, now)
-        for metric, found in zip(rules.metrics, metric_samples, strict=True)
+        _recommend_for_metric(metric, task_samples, replicas, now)
+        for metric, task_samples in zip(rules.metrics, metric_samples, strict=True)
     ]
     wish = max(
         wishes,
-        key=lambda each: (each.tasks, each.load),
+        key=lambda result: (result.tasks, result.load),
         default=_MetricRecommendation(replicas, 1.0, "no metrics configured"),
     )
     sample = ScaleRecommendation(
         now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), min(LOAD_RATIO_MAX, wish.load)
     )
-    samples = (*(each for each in history.samples if each.at >= now - SCALE_DOWN_WINDOW_S), sample)
+    samples = (*(entry for entry in history.samples if entry.at >= now - SCALE_DOWN_WINDOW_S), sample)
     history = evolve(history, samples=samples)
     # Both directions are conservative: scale up to the lowest count of the short window, and down to the highest count
     # of the long one.
-    lasting = tuple(takewhile(lambda each: each.at >= now - SCALE_UP_WINDOW_S, reversed(samples)))
-    more, most = min(each.tasks for each in lasting), max(each.tasks for each in samples)
+    lasting = tuple(takewhile(lambda entry: entry.at >= now - SCALE_UP_WINDOW_S, reversed(samples)))
+    more, most = min(entry.tasks for entry in lasting), max(entry.tasks for entry in samples)
     if (
         more > replicas
         and now - history.raised_at >= SCALE_UP_COOLDOWN_S
@@ -156,20 +156,20 @@ def _recommend_for_metric(
     its last known value when they call for scaling down.
     """
     share = len(samples) if metric.is_service_wide else 1
-    found = [None if each is None else evolve(each, value=each.value / share) for each in samples]
-    fresh = [each.value for each in found if each is not None and each.at >= now - SAMPLE_AGE_MAX_S]
+    normalized = [None if sample is None else evolve(sample, value=sample.value / share) for sample in samples]
+    fresh = [sample.value for sample in normalized if sample is not None and sample.at >= now - SAMPLE_AGE_MAX_S]
     if not fresh:
         return _MetricRecommendation(
             replicas, 1.0, f"{metric.measure.value}: no task reported a value, so the replica count is unchanged"
         )
-    last = [each.value for each in found if each is not None and each.at < now - SAMPLE_AGE_MAX_S]
-    unknown = (len(found) - len(fresh) - len(last)) * metric.target
+    last = [sample.value for sample in normalized if sample is not None and sample.at < now - SAMPLE_AGE_MAX_S]
+    unknown = (len(normalized) - len(fresh) - len(last)) * metric.target
     text = (
         f"{metric.measure.value} {_format_metric_value(metric, sum(fresh) / len(fresh) * share)} of "
         f"{_format_metric_value(metric, metric.target)} wanted"
     )
-    highest = sum(fresh) + (len(found) - len(fresh)) * metric.target
-    full = len(found) * metric.target
+    highest = sum(fresh) + (len(normalized) - len(fresh)) * metric.target
+    full = len(normalized) * metric.target
     if highest > (1 + LOAD_TOLERANCE) * full:
         return _MetricRecommendation(max(replicas, _compute_task_count(highest, metric)), highest / full, text)
     lowest = sum(fresh) + sum(last) + unknown
@@ -192,7 +192,7 @@ def _is_sustained_increase(samples: Sequence[ScaleRecommendation], recent_count:
 
     The last `recent_count` entries of `samples` all recommend more replicas.
     """
-    loads = [each.load for each in samples]
+    loads = [sample.load for sample in samples]
     earlier, latest = loads[:-recent_count], loads[-recent_count:]
     # Case 1: a step change. Every recent load is above every earlier one.
     if len(earlier) >= NEW_LOAD_LEVEL_SAMPLES_MIN and min(latest) > (1 + LOAD_TOLERANCE) * max(earlier):

@@ -165,7 +165,7 @@ def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> I
         return
     action = verb if verb in (EventAction.CREATE, EventAction.REMOVE, EventAction.LOGIN) else EventAction.UPDATE
     text = record.detail if verb == action else f"{verb} {record.detail}".strip()
-    for kind, _, name in (one.partition("/") for one in record.objects):
+    for kind, _, name in (reference.partition("/") for reference in record.objects):
         if kind == subject:
             yield ClusterEvent(subject, action, name, name, record.at, record.user, text)
 
@@ -192,11 +192,11 @@ def _make_event(
 # --- services and tasks --------------------------------------------------------------------------------------------
 def _build_service_events(view: StoreView, service: Service, change: Event, now: Instant) -> Iterator[ClusterEvent]:
     before, after = change.before, change.after
-    found: dict[str, str] = {}
+    attributes: dict[str, str] = {}
     by = text = ""
     if isinstance(before, Service) and isinstance(after, Service):
-        found = _diff_attributes(_get_tracked_attributes(before), _get_tracked_attributes(after))
-        if not found and before.spec == after.spec:
+        attributes = _diff_attributes(_get_tracked_attributes(before), _get_tracked_attributes(after))
+        if not attributes and before.spec == after.spec:
             return
         # If the revision is unchanged, the managers made this change, for example by advancing a rolling update.
         if before.revision == after.revision:
@@ -213,7 +213,7 @@ def _build_service_events(view: StoreView, service: Service, change: Event, now:
         now,
         author=by,
         text=text,
-        attributes=found,
+        attributes=attributes,
         born_at=service.created_at,
     )
 
@@ -223,18 +223,27 @@ def _build_job_run_events(view: StoreView, change: Event, now: Instant) -> Itera
     before, job = change.before, change.after
     if not isinstance(job, Service) or not job.runs:
         return
-    known = set(before.runs) if isinstance(before, Service) else set()
+    old_runs = set(before.runs) if isinstance(before, Service) else set()
     for run in job.runs:
         action = RUN_ACTIONS.get(run.state)
-        if run in known or action is None:
+        if run in old_runs or action is None:
             continue
         attributes = {"service": job.spec.name, "run": str(run.number)}
         if run.exit_code is not None:
             attributes["exitCode"] = str(run.exit_code)
         by = format_node_name(view, NodeId(run.by)) if is_id(run.by) else run.by
-        at = run.ended_at or run.started_at or now
+        timestamp = run.ended_at or run.started_at or now
         yield ClusterEvent(
-            EventSubject.JOB, action, job.id, job.spec.name, at, by, run.note, attributes, job.created_at, job.version
+            EventSubject.JOB,
+            action,
+            job.id,
+            job.spec.name,
+            timestamp,
+            by,
+            run.note,
+            attributes,
+            job.created_at,
+            job.version,
         )
 
 
@@ -299,20 +308,28 @@ def _build_node_events(view: StoreView, node: Node, change: Event, now: Instant)
         return
     if isinstance(change.before, Node) and change.after is not None and not change.before.description.hostname:
         change = Event(change.kind, None, change.after)
-    found: dict[str, str] = {}
+    attributes: dict[str, str] = {}
     text = by = ""
     if isinstance(change.before, Node) and isinstance(change.after, Node):
-        found = _diff_attributes(_get_tracked_attributes(change.before), _get_tracked_attributes(change.after))
+        attributes = _diff_attributes(_get_tracked_attributes(change.before), _get_tracked_attributes(change.after))
         labels = change.after.spec.labels
-        if not found and labels == change.before.spec.labels:
+        if not attributes and labels == change.before.spec.labels:
             return
-        text = node.status.message if "state.new" in found else ""
-        if not found:
+        text = node.status.message if "state.new" in attributes else ""
+        if not attributes:
             text = f"labels {', '.join(map('='.join, sorted(labels.items())))}" if labels else "no labels"
         by = node.changed_by if node.changed_at != change.before.changed_at else MANAGERS_AUTHOR
     name = format_node_name(view, node.id) if change.after is not None else node.description.hostname or node.id
     yield _make_event(
-        EventSubject.NODE, change, node.id, name, now, author=by, text=text, attributes=found, born_at=node.created_at
+        EventSubject.NODE,
+        change,
+        node.id,
+        name,
+        now,
+        author=by,
+        text=text,
+        attributes=attributes,
+        born_at=node.created_at,
     )
 
 
@@ -397,13 +414,11 @@ def _get_tracked_attributes(service_or_node: Service | Node) -> dict[str, str]:
 
 
 def _diff_attributes(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    diff: dict[str, str] = {}
     for name in sorted(before.keys() | after.keys()):
         if before.get(name) != after.get(name):
-            found |= {
-                f"{name}.{which}": seen[name] for which, seen in (("new", after), ("old", before)) if name in seen
-            }
-    return found
+            diff |= {f"{name}.{which}": seen[name] for which, seen in (("new", after), ("old", before)) if name in seen}
+    return diff
 
 
 # --- events older than the journal ---------------------------------------------------------------------------------
@@ -411,7 +426,9 @@ def reconstruct_events(view: StoreView, since: Instant) -> list[ClusterEvent]:
     """Reconstruct the events since the time `since` from the objects in the store, oldest first. Removals cannot be
     reconstructed.
     """
-    return sorted((each for each in _iter_reconstructed_events(view) if each.at >= since), key=lambda each: each.at)
+    return sorted(
+        (event for event in _iter_reconstructed_events(view) if event.at >= since), key=lambda event: event.at
+    )
 
 
 def _iter_reconstructed_events(view: StoreView) -> Iterator[ClusterEvent]:
@@ -433,8 +450,10 @@ def _iter_reconstructed_events(view: StoreView) -> Iterator[ClusterEvent]:
             EventSubject.NODE, EventAction.CREATE, node.id, name, node.created_at, born_at=node.created_at
         )
     for network in view.networks.all():
-        at = network.created_at
-        yield ClusterEvent(EventSubject.NETWORK, EventAction.CREATE, network.id, network.name, at, born_at=at)
+        created_at = network.created_at
+        yield ClusterEvent(
+            EventSubject.NETWORK, EventAction.CREATE, network.id, network.name, created_at, born_at=created_at
+        )
     for file in view.files.all():
         action = EventAction.CREATE if file.created_at == file.first_at else EventAction.UPDATE
         subject = EventSubject(file.kind.value)

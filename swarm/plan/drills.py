@@ -57,11 +57,11 @@ class DrillReport:
 
 def list_drill_blockers(view: StoreView) -> list[str]:
     """Return the existing problems that would make a drill unsafe. The list is empty if there are none."""
-    found = [*_iter_drill_blockers(view)]
+    blockers = [*_iter_drill_blockers(view)]
     return (
-        found
-        if len(found) <= PROBLEMS_LISTED_MAX
-        else [*found[:PROBLEMS_LISTED_MAX], f"{len(found) - PROBLEMS_LISTED_MAX} more"]
+        blockers
+        if len(blockers) <= PROBLEMS_LISTED_MAX
+        else [*blockers[:PROBLEMS_LISTED_MAX], f"{len(blockers) - PROBLEMS_LISTED_MAX} more"]
     )
 
 
@@ -138,12 +138,12 @@ class DrillTracker:
             self.noticed_s = now - self.began
         for id, service in self._services.items():
             # The store may still show the frozen node's tasks as running, so they are excluded explicitly.
-            left = sum(task.is_up and task.node_id != self.node_id for task in view.tasks_of_service(id))
-            if not left and service.gap_began is None:
+            running = sum(task.is_up and task.node_id != self.node_id for task in view.tasks_of_service(id))
+            if not running and service.gap_began is None:
                 service.gap_began = now
-            elif left and service.gap_began is not None:
+            elif running and service.gap_began is not None:
                 service.gap_s, service.gap_began = service.gap_s + now - service.gap_began, None
-            if left >= service.wanted and service.whole_s is None:
+            if running >= service.wanted and service.whole_s is None:
                 service.whole_s = now - self.began
 
     def end(self, now: float) -> None:
@@ -154,13 +154,16 @@ class DrillTracker:
 
     def report(self, now: float, *, back_s: float | None = None, is_over: bool = False) -> DrillReport:
         """Return the measurements taken so far."""
-        found = [
+        impacts = [
             ServiceImpact(
-                it.name, it.moved, it.gap_s + (0.0 if it.gap_began is None else now - it.gap_began), it.whole_s
+                service.name,
+                service.moved,
+                service.gap_s + (0.0 if service.gap_began is None else now - service.gap_began),
+                service.whole_s,
             )
-            for it in self._services.values()
+            for service in self._services.values()
         ]
-        found.sort(key=lambda service: (-service.gap_s, service.name))
+        impacts.sort(key=lambda service: (-service.gap_s, service.name))
         return DrillReport(
-            self.name, now - self.began, self.leaderless_s, self.noticed_s, back_s, tuple(found), is_over
+            self.name, now - self.began, self.leaderless_s, self.noticed_s, back_s, tuple(impacts), is_over
         )

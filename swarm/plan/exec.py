@@ -48,11 +48,11 @@ def find_local_tasks(
     tasks = tuple(named_tasks)
     service, _, rest = name_or_id.casefold().partition(".")
     slot, _, id = rest.partition(".")
-    own = frozenset(map(str.casefold, local_node_names))
-    found = [task for name, task in tasks if name.casefold() == service and task.id.startswith(id)]
+    local_names = frozenset(map(str.casefold, local_node_names))
+    matches = [task for name, task in tasks if name.casefold() == service and task.id.startswith(id)]
     if slot:
-        found = [task for task in found if (slot == str(task.slot) if task.slot else slot in own)]
-    return found or [
+        matches = [task for task in matches if (slot == str(task.slot) if task.slot else slot in local_names)]
+    return matches or [
         task for _, task in tasks if len(name_or_id) >= ID_PREFIX_LENGTH_MIN and task.id.startswith(name_or_id)
     ]
 

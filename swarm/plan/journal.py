@@ -67,31 +67,33 @@ class Journal:
         self, view: StoreView, transactions: Sequence[Transaction], changes: Iterable[Event], index: Version
     ) -> None:
         """Record the events for the changes of one applied log entry. `view` is the state after that entry."""
-        found = [change for change in changes if _may_produce_event(change)]
-        if not found:
+        relevant = [change for change in changes if _may_produce_event(change)]
+        if not relevant:
             return
         removals = {}
-        if any(change.after is None for change in found):
+        if any(change.after is None for change in relevant):
             removals = {change.id: change for group in transactions for change in group if type(change) is Delete}
-        self._now = max([at for change in found if (at := _get_change_time(change, removals))], default=self._now)
+        self._now = max(
+            [timestamp for change in relevant if (timestamp := _get_change_time(change, removals))], default=self._now
+        )
         # An operator's transaction has a log entry to itself, so if anything changed, that transaction was applied.
         record = find_audit_record(transactions[0]) if len(transactions) == 1 else None
-        events = build_events(view, found, self._now)
+        events = build_events(view, relevant, self._now)
         for number, event in enumerate(events if record is None else add_audited_events(events, record), start=1):
             removal = removals.get(event.id)
             if removal is not None and removal.by:
                 event = evolve(event, by=removal.by)
-            kept = self._tasks if event.subject == EventSubject.TASK else self._others
-            if len(kept) == JOURNAL_EVENTS_MAX:
-                self._dropped = max(self._dropped, kept[0][0])
-            kept.append(((index, number), event))
+            buffer = self._tasks if event.subject == EventSubject.TASK else self._others
+            if len(buffer) == JOURNAL_EVENTS_MAX:
+                self._dropped = max(self._dropped, buffer[0][0])
+            buffer.append(((index, number), event))
 
     @property
     def newest(self) -> EventPosition:
         """The position of the newest event. If no event has been recorded since the store was loaded, the position of
         the snapshot.
         """
-        return max([kept[-1][0] for kept in (self._tasks, self._others) if kept], default=(self.begins_after, 0))
+        return max([buffer[-1][0] for buffer in (self._tasks, self._others) if buffer], default=(self.begins_after, 0))
 
     def has_all_after(self, position: EventPosition) -> bool:
         """Return True if the journal still has every event after this position."""
@@ -99,8 +101,8 @@ class Journal:
 
     def list_after(self, position: EventPosition) -> list[ClusterEvent]:
         """Return the events after this position, in order. The cost is proportional to the number of events returned."""
-        found = [*_iter_newer_events(self._tasks, position), *_iter_newer_events(self._others, position)]
-        return sorted(found, key=get_event_position)
+        events = [*_iter_newer_events(self._tasks, position), *_iter_newer_events(self._others, position)]
+        return sorted(events, key=get_event_position)
 
     def list_since(self, view: StoreView, since: Instant) -> list[ClusterEvent]:
         """Return the events since the time `since`, in order.
@@ -115,7 +117,7 @@ class Journal:
     def list_latest(self, view: StoreView, count: int) -> list[ClusterEvent]:
         """Return the last `count` task events and the last `count` other events, merged in chronological order."""
         tasks, others = (
-            [*map(_attach_position, islice(reversed(kept), count))] for kept in (self._tasks, self._others)
+            [*map(_attach_position, islice(reversed(buffer), count))] for buffer in (self._tasks, self._others)
         )
         if len(others) < count:
             others = self._add_reconstructed_events(view, NEVER, others)[-count:]
@@ -126,8 +128,8 @@ class Journal:
     ) -> list[ClusterEvent]:
         if self.has_all_after(START_POSITION):
             return recorded_events
-        known = {_make_dedup_key(event) for event in recorded_events}
-        traces = [event for event in reconstruct_events(view, since) if _make_dedup_key(event) not in known]
+        recorded_keys = {_make_dedup_key(event) for event in recorded_events}
+        traces = [event for event in reconstruct_events(view, since) if _make_dedup_key(event) not in recorded_keys]
         return sorted([*traces, *recorded_events], key=lambda event: event.at)
 
 

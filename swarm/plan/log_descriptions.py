@@ -22,9 +22,12 @@ def describe_log_entry(view: StoreView, changes: Iterable[Event], now: Instant) 
         elif isinstance(before, Task):
             yield f"task {format_task_name(view, before)} deleted"
         elif change.kind is not Kind.REVISION:  # a revision is described by its service's event
-            found = list(build_events(view, (change,), now))
-            yield from (f"{it.subject} {it.name} {it.action}{_format_details(it.by, it.text)}" for it in found)
-            if not found:
+            events = list(build_events(view, (change,), now))
+            yield from (
+                f"{event.subject} {event.name} {event.action}{_format_details(event.by, event.text)}"
+                for event in events
+            )
+            if not events:
                 yield f"{change.kind.name.lower()} {_get_object_name(change)} {'removed' if after is None else 'changed'}"
 
 
@@ -40,8 +43,8 @@ def _describe_task_change(view: StoreView, old_task: Task | None, task: Task) ->
         new_reason = f": {reason}" if task.reason != old_task.reason else ""
         yield f"task {name} desired state set to {task.desired.name.lower()}{new_reason}"
     if task.status.state is not old_task.status.state:
-        why = task.status.error or (f"exit code {task.status.exit_code}" if task.status.exit_code else "")
-        yield f"task {name} is {task.status.state.name.lower()}" + (f": {why}" if why else "")
+        detail = task.status.error or (f"exit code {task.status.exit_code}" if task.status.exit_code else "")
+        yield f"task {name} is {task.status.state.name.lower()}" + (f": {detail}" if detail else "")
     elif task.status.error and task.status.error != old_task.status.error:
         yield f"task {name} is waiting: {task.status.error}"
 

@@ -32,24 +32,28 @@ def compute_user_usage(view: StoreView, user: User, excluded_service: str = "") 
     """Return the resource usage of the user's stacks. For the service named `excluded_service`, count only the tasks
     that are stopping.
     """
-    services = [one for one in view.services() if owns_name(user, one.spec.name) and one.spec.name != excluded_service]
+    services = [
+        service
+        for service in view.services()
+        if owns_name(user, service.spec.name) and service.spec.name != excluded_service
+    ]
     return _combine_usages(
-        sum, [*(_compute_service_usage(view, one) for one in services), *_measure_stopping_tasks(view, user)]
+        sum, [*(_compute_service_usage(view, service) for service in services), *_measure_stopping_tasks(view, user)]
     )
 
 
 def _compute_service_usage(view: StoreView, service: Service) -> QuotaUsage:
     """Return a service's resource usage. While an update is in progress, its old tasks and previous revision count too."""
-    found = [_compute_spec_usage(view, service.spec)]
+    usages = [_compute_spec_usage(view, service.spec)]
     specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
     running = [*map(_compute_task_usage, specs)]
     # After a plain scale-down, the surplus tasks are about to stop. Those of a job run to completion.
     if is_job(service.spec) or any(usage != _compute_task_usage(service.spec) for usage in running):
-        found.append(_combine_usages(sum, running))
+        usages.append(_combine_usages(sum, running))
     if service.previous is not None and service.may_start(service.previous):
         previous = view.revision(service.id, service.previous)
-        found += [] if previous is None else [_compute_spec_usage(view, build_rollback_spec(view, service, previous))]
-    return _combine_usages(max, found)
+        usages += [] if previous is None else [_compute_spec_usage(view, build_rollback_spec(view, service, previous))]
+    return _combine_usages(max, usages)
 
 
 def _measure_stopping_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]:
@@ -107,8 +111,8 @@ def find_missing_limits(view: StoreView, user: User, spec: ServiceSpec, old_spec
     def count_unlimited(service_spec: ServiceSpec | None, resource: str) -> int:
         if service_spec is None:
             return 0
-        each = _compute_task_usage(service_spec)
-        return 0 if (each.nano_cpus if resource == CPU else each.memory_bytes) else _count_tasks(view, service_spec)
+        usage = _compute_task_usage(service_spec)
+        return 0 if (usage.nano_cpus if resource == CPU else usage.memory_bytes) else _count_tasks(view, service_spec)
 
     return [name for name in user.capped_resources if count_unlimited(spec, name) > count_unlimited(old_spec, name)]
 
@@ -119,17 +123,21 @@ def describe_quota_excess(
     """Describe each part of the user's quota that replacing `old_spec` with `spec` would exceed."""
     if user.quota is None:
         return
-    wanted, before = _compute_spec_usage(view, spec), _compute_spec_usage(view, old_spec)
-    if _combine_usages(max, (wanted, before)) == before:
+    requested, before = _compute_spec_usage(view, spec), _compute_spec_usage(view, old_spec)
+    if _combine_usages(max, (requested, before)) == before:
         return
-    total = _combine_usages(sum, [wanted, compute_user_usage(view, user, excluded_service=spec.name)])
-    if (limit := user.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > limit:
+    total = _combine_usages(sum, [requested, compute_user_usage(view, user, excluded_service=spec.name)])
+    if (
+        (limit := user.quota.nano_cpus) is not None
+        and requested.nano_cpus > before.nano_cpus
+        and total.nano_cpus > limit
+    ):
         yield f"{format_cores(total.nano_cpus)} CPU, but the quota is {format_cores(limit)}"
     if (
         (limit := user.quota.memory_bytes) is not None
-        and wanted.memory_bytes > before.memory_bytes
+        and requested.memory_bytes > before.memory_bytes
         and total.memory_bytes > limit
     ):
         yield f"{format_size(total.memory_bytes)} of memory, but the quota is {format_size(limit)}"
-    if (limit := user.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > limit:
+    if (limit := user.quota.tasks) is not None and requested.tasks > before.tasks and total.tasks > limit:
         yield f"{total.tasks} tasks, but the quota is {limit}"

@@ -80,9 +80,9 @@ class _ReapDraft:
         return self.deleted >= DELETIONS_PER_PLAN_MAX or self.slots_left <= 0
 
     def delete(self, task: Task) -> None:
-        gone = self.changes.setdefault(task.service_id, {})
-        if task.id not in gone:
-            gone[task.id] = Delete(Kind.TASK, task.id)
+        deletions = self.changes.setdefault(task.service_id, {})
+        if task.id not in deletions:
+            deletions[task.id] = Delete(Kind.TASK, task.id)
             self.deleted += 1
 
 
@@ -285,13 +285,13 @@ def _compute_history_limit(view: StoreView, service_id: ServiceId) -> int | None
 # --- revisions -----------------------------------------------------------------------------------------------------
 def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
     view = draft.view
-    gone = draft.changes.get(service_id, {})
+    deletions = draft.changes.get(service_id, {})
     service = view.service(service_id)
     revisions = view.revisions_of(service_id)
     if service is None:
         # Keep a removed service's revisions while it has tasks. Only revision IDs contain a dot, so this counts the
         # deleted tasks.
-        if len(view.tasks_of_service(service_id)) > sum(1 for id in gone if "." not in id):
+        if len(view.tasks_of_service(service_id)) > sum(1 for id in deletions if "." not in id):
             return
         droppable = list(revisions)
     else:
@@ -299,15 +299,17 @@ def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
         surplus = len(revisions) - limit
         if surplus <= 0:
             return
-        kept = {service.revision, service.previous}
+        retained = {service.revision, service.previous}
         if service.previous is not None:  # a rollback needs it to detect later scaling
-            kept.add(RevisionNumber(service.previous + 1))
-        kept.update(task.revision for task in view.tasks_of_service(service_id) if task.id not in gone)
-        droppable = [revision for revision in revisions if revision.number not in kept]
+            retained.add(RevisionNumber(service.previous + 1))
+        retained.update(task.revision for task in view.tasks_of_service(service_id) if task.id not in deletions)
+        droppable = [revision for revision in revisions if revision.number not in retained]
         # Nightly deployments may change only the registry credentials, and some services are scaled automatically. Drop
         # those revisions first, so that they do not evict manual changes from the history.
         repeated = {
-            one.number for one, next in pairwise(revisions) if equals_ignoring_registry_auth(one.spec, next.spec)
+            revision.number
+            for revision, next in pairwise(revisions)
+            if equals_ignoring_registry_auth(revision.spec, next.spec)
         }
         repeated |= {revision.number for revision in revisions if revision.author in (SCALING, StartOrderPlanner.name)}
         droppable.sort(key=lambda revision: revision.number not in repeated)

@@ -110,14 +110,14 @@ def find_rebalance_moves(
     `is_named` means that the operator named the services explicitly. In that case tasks that normally stay are moved
     too: those with node-local state, those with host-mode ports, and those that must never run twice.
     """
-    found: list[TaskMove] = []
+    moves: list[TaskMove] = []
     for move in _iter_moves(view, tuple(services), is_named=is_named):
         if move is not None:
-            found.append(move)
-        if len(found) == limit:
+            moves.append(move)
+        if len(moves) == limit:
             break
         yield
-    return tuple(found)
+    return tuple(moves)
 
 
 def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> Iterator[TaskMove | None]:
@@ -131,21 +131,23 @@ def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool)
         for node in view.nodes()
         if node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
     }
-    places = _SimulatedPlacement(view, nodes, total=Counter({id: view.get_node_usage(id).active_tasks for id in nodes}))
-    left, hosts = REBALANCE_MOVES_MAX, {get_network_owner(service.spec) for service in view.services()}
+    placement = _SimulatedPlacement(
+        view, nodes, total=Counter({id: view.get_node_usage(id).active_tasks for id in nodes})
+    )
+    budget, hosts = REBALANCE_MOVES_MAX, {get_network_owner(service.spec) for service in view.services()}
     for service in services:
         if not can_rebalance(service, is_named=is_named) or (service.spec.name in hosts and not is_named):
             continue
-        gone: set[TaskId] = set()
-        while left and (found := _find_next_move(places, service, gone, is_named=is_named)) is not None:
-            task, target, why = found
-            gone.add(task.id)
-            left -= 1
+        moved_ids: set[TaskId] = set()
+        while budget and (move := _find_next_move(placement, service, moved_ids, is_named=is_named)) is not None:
+            task, target, reason = move
+            moved_ids.add(task.id)
+            budget -= 1
             source = task.node_id
-            places.apply_move(task, target, build_placement_demand(service.spec, view.networks))
+            placement.apply_move(task, target, build_placement_demand(service.spec, view.networks))
             name = f"{service.spec.name}.{task.slot}"
             yield TaskMove(
-                task.id, service.id, name, format_node_name(view, source), format_node_name(view, target), why
+                task.id, service.id, name, format_node_name(view, source), format_node_name(view, target), reason
             )
         yield None
 
@@ -174,8 +176,8 @@ def _find_next_move(
     for id, path in paths.items():
         for length in range(1, len(path) + 1):
             branches[path[:length]] += counts[id]
-    crowds = {id: placement.compute_load(service, id, branches, paths[id]) for id in placement.nodes}
-    emptiest = sorted(crowds, key=lambda id: (crowds[id], id))
+    loads = {id: placement.compute_load(service, id, branches, paths[id]) for id in placement.nodes}
+    emptiest = sorted(loads, key=lambda id: (loads[id], id))
     target = next((id for id in emptiest if not list_failed_filters(demand, placement.rooms[id], counts[id])), None)
     if target is None:
         return None
@@ -188,14 +190,14 @@ def _find_next_move(
             and (is_named or not list_local_state(view.spec_of(task) or spec, task))
         ):
             movable[task.node_id] = task  # the newest task on the node has the least work to lose
-    for source in sorted(movable.keys() & crowds.keys(), key=lambda id: (crowds[id], id), reverse=True):
-        if source != target and _improves_balance(crowds[source], crowds[target], paths[source], paths[target]):
+    for source in sorted(movable.keys() & loads.keys(), key=lambda id: (loads[id], id), reverse=True):
+        if source != target and _improves_balance(loads[source], loads[target], paths[source], paths[target]):
             source_count, target_count = counts[source], counts[target]
-            all_tasks = f"tasks of all services: {crowds[source][-1]} and {crowds[target][-1]}"
-            why = f"tasks of this service: {source_count} on the old node, {target_count} on the new; {all_tasks}"
+            all_tasks = f"tasks of all services: {loads[source][-1]} and {loads[target][-1]}"
+            reason = f"tasks of this service: {source_count} on the old node, {target_count} on the new; {all_tasks}"
             if left_behind := list_untracked_state(view, movable[source]):
-                why += f"; leaves behind {format_list([str(state) for state in left_behind])}"
-            return movable[source], target, why
+                reason += f"; leaves behind {format_list([str(state) for state in left_behind])}"
+            return movable[source], target, reason
     return None
 
 
@@ -206,11 +208,11 @@ def _improves_balance(
 
     Placement preference levels that both nodes share are ignored.
     """
-    for level, (there, here) in enumerate(zip(source, target, strict=True)):
+    for level, (source_load, target_load) in enumerate(zip(source, target, strict=True)):
         if level < len(source_path) and source_path[: level + 1] == target_path[: level + 1]:
             continue
-        if there - 1 != here:
-            return there - 1 > here
+        if source_load - 1 != target_load:
+            return source_load - 1 > target_load
     return False
 
 

@@ -85,19 +85,25 @@ class RaftLogReplay:
         self._now = max(
             self._now, *(_get_change_time(change) for group in transactions for change in group), Instant(0.0)
         )
-        then = [[*extract_decisions(self.store, (group,))] for group in transactions]
-        self._plan_until([decision for found in then for decision in found])
+        recorded = [[*extract_decisions(self.store, (group,))] for group in transactions]
+        self._plan_until([decision for decisions in recorded for decision in decisions])
         results, _ = self._rehearsal.commit(transactions, index)
-        made: dict[tuple[DecisionKey, str], TaskDecision] = {}  # a planner may make the same decision twice in one plan
-        for found, refusal in zip(then, results, strict=True):
-            for decision in found if refusal is None else ():
-                made.setdefault((decision.key, decision.value), decision)
-        for decision in made.values():
-            today = self._today.get(decision.key, {})
-            is_same = decision.value in today
-            text = decision.text if is_same else next((it.text for _, it in reversed(today.values())), NO_DECISION_TEXT)
+        applied: dict[
+            tuple[DecisionKey, str], TaskDecision
+        ] = {}  # a planner may make the same decision twice in one plan
+        for decisions, refusal in zip(recorded, results, strict=True):
+            for decision in decisions if refusal is None else ():
+                applied.setdefault((decision.key, decision.value), decision)
+        for decision in applied.values():
+            planned = self._today.get(decision.key, {})
+            is_same = decision.value in planned
+            text = (
+                decision.text
+                if is_same
+                else next((candidate.text for _, candidate in reversed(planned.values())), NO_DECISION_TEXT)
+            )
             yield DecisionComparison(index, self._now, decision.task, decision.text, text, is_same)
-        for key, _ in made:
+        for key, _ in applied:
             self._today.pop(key, None)
         self._run_planners(self._now)
 
@@ -123,32 +129,34 @@ class RaftLogReplay:
 
     def iter_unmatched(self) -> Iterator[DecisionComparison]:
         """Yield the decisions that the current planners made but that never appeared in the log."""
-        for found in self._today.values():
-            at, decision = next(reversed(found.values()))
-            if at + UNMATCHED_DECISION_GRACE_S < self._now and _is_still_applicable(self.store, decision):
-                yield DecisionComparison(self.store.version, at, decision.task, NO_DECISION_TEXT, decision.text, False)
+        for decisions in self._today.values():
+            decided_at, decision = next(reversed(decisions.values()))
+            if decided_at + UNMATCHED_DECISION_GRACE_S < self._now and _is_still_applicable(self.store, decision):
+                yield DecisionComparison(
+                    self.store.version, decided_at, decision.task, NO_DECISION_TEXT, decision.text, False
+                )
 
 
 def extract_decisions(view: StoreView, transactions: Iterable[Transaction]) -> Iterator[TaskDecision]:
     """Yield the task decisions in these transactions: creations, assignments to nodes and changes of desired state."""
     for group in transactions:
-        made = {change.object.id: change.object for change in group if isinstance(change, Create)}
+        created = {change.object.id: change.object for change in group if isinstance(change, Create)}
         for change in group:
             match change:
                 case Create(Task() as task):
-                    service = view.service(task.service_id) or made.get(task.service_id)
+                    service = view.service(task.service_id) or created.get(task.service_id)
                     name = _format_task_name(view, task, service if isinstance(service, Service) else None)
                     yield TaskDecision(("make", name), name, "", f"is created{_format_reason(task.reason)}")
-                case Assign(task_id=id, node_id=node_id, reason=reason) if (known := view.task(id)) is not None:
+                case Assign(task_id=id, node_id=node_id, reason=reason) if (stored_task := view.task(id)) is not None:
                     text = f"is assigned to {format_node_name(view, node_id)}{_format_reason(reason)}"
-                    yield TaskDecision(("place", id), _format_task_name(view, known), node_id, text)
+                    yield TaskDecision(("place", id), _format_task_name(view, stored_task), node_id, text)
                 case Advance(id, desired=desired, reason=reason) | Update(Task(id, desired=desired, reason=reason)):
-                    known = view.task(id)
-                    if known is not None and desired is not None and known.desired < desired:
+                    stored_task = view.task(id)
+                    if stored_task is not None and desired is not None and stored_task.desired < desired:
                         word = desired.name.lower()
                         yield TaskDecision(
                             ("end", id),
-                            _format_task_name(view, known),
+                            _format_task_name(view, stored_task),
                             word,
                             f"gets desired state {word}{_format_reason(reason)}",
                         )

@@ -35,12 +35,12 @@ def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: s
     forgotten = []
     for node in list(store.nodes()):
         if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:
-            why = f"node {node.description.hostname or node.id} was a manager before the cluster was restored from a backup"
+            reason = f"node {node.description.hostname or node.id} was a manager before the cluster was restored from a backup"
             forgotten.append(node.description.hostname or node.id)
-            _apply_transaction(store, build_node_removal(store, store.cluster, node, now, why))
-    people = tuple([revoke_logins(person, now) for person in store.cluster.people])
+            _apply_transaction(store, build_node_removal(store, store.cluster, node, now, reason))
+    users = tuple([revoke_logins(user, now) for user in store.cluster.people])
     # Limited tokens are dropped because there is no record of how often they were used after the backup.
-    group: Transaction = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=people)))
+    group: Transaction = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=users)))
     if not store.audit.older_managers:
         name = hostname or manager.id
         record = AuditRecord(now, manager.id, "swarm restore", "cluster.restore", (f"node/{name}",), user=name)

@@ -31,5 +31,5 @@ def build_scale_transaction(view: StoreView, service: Service, replicas: int, re
 
 def list_scale_steps(view: StoreView, service_id: ServiceId) -> tuple[ScaleStep, ...]:
     """Return the service's recorded autoscaling changes, newest first."""
-    own = [revision for revision in view.revisions_of(service_id) if revision.author == AUTOSCALER_AUTHOR]
-    return tuple([ScaleStep(revision.created_at, revision.note) for revision in reversed(own)])
+    revisions = [revision for revision in view.revisions_of(service_id) if revision.author == AUTOSCALER_AUTHOR]
+    return tuple([ScaleStep(revision.created_at, revision.note) for revision in reversed(revisions)])

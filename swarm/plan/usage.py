@@ -55,8 +55,8 @@ class UsageTracker:
 
     def clear(self) -> None:
         """Discard all state, because this manager is no longer the leader."""
-        for known in (self.tasks, self.scaled, self.verdicts, self._watched):
-            known.clear()
+        for table in (self.tasks, self.scaled, self.verdicts, self._watched):
+            table.clear()
 
     # --- services to measure ---------------------------------------------------------------------------------------
     def watch(self, services: Iterable[ServiceId], now: float) -> bool:
@@ -78,7 +78,7 @@ class UsageTracker:
         self.version += bool(stale) or services != self.scaled
         self.scaled = dict(services)
         self.verdicts = {id: text for id, text in self.verdicts.items() if id in services}
-        for task_id in [task_id for task_id, known in self.tasks.items() if known.at < now - USAGE_RETENTION_S]:
+        for task_id in [task_id for task_id, report in self.tasks.items() if report.at < now - USAGE_RETENTION_S]:
             del self.tasks[task_id]
 
     def select_measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
@@ -97,8 +97,8 @@ class UsageTracker:
     # --- reported usage --------------------------------------------------------------------------------------------
     def list_since(self, since: float) -> tuple[TaskUsage, ...]:
         """Return the usage reported since the time `since`, highest CPU usage first."""
-        found = [known.usage for known in self.tasks.values() if known.at >= since]
-        return tuple(sorted(found, key=lambda usage: -usage.cpus)[:TASKS_PER_REPLY_MAX])
+        usages = [report.usage for report in self.tasks.values() if report.at >= since]
+        return tuple(sorted(usages, key=lambda usage: -usage.cpus)[:TASKS_PER_REPLY_MAX])
 
     def list_for_tasks(self, tasks: Iterable[Task]) -> tuple[TaskUsage, ...]:
         """Return the last reported usage of these tasks. Terminated tasks are omitted, regardless of their last report."""
@@ -113,8 +113,8 @@ class UsageTracker:
             # A metric that is missing from this report keeps its previous sample and timestamp.
             answers = tuple(
                 [
-                    (last[place] if last else None) if value is None else MetricSample(value, now)
-                    for place, value in enumerate(usage.answers)
+                    (last[index] if last else None) if value is None else MetricSample(value, now)
+                    for index, value in enumerate(usage.answers)
                 ]
             )
             self.tasks[usage.task_id] = ReportedUsage(usage, now, answers)
@@ -131,8 +131,8 @@ def collect_metric_samples(
     assert rules is not None, "the service must be autoscaled"
     tasks = [task for task in view.tasks_of_service(service.id) if _is_warmed_up(task, now)]
     return [
-        [_get_metric_sample(view, task, metric, place, tracker.tasks.get(task.id)) for task in tasks]
-        for place, metric in enumerate(rules.metrics)
+        [_get_metric_sample(view, task, metric, index, tracker.tasks.get(task.id)) for task in tasks]
+        for index, metric in enumerate(rules.metrics)
     ]
 
 

@@ -30,8 +30,8 @@ def build_access_context(view: StoreView, user: User, service: ServiceSpec | Non
 
     @cache
     def is_foreign_service(id: ServiceId) -> bool:
-        found = view.service(id)
-        return found is not None and not owns_name(user, found.spec.name)
+        target = view.service(id)
+        return target is not None and not owns_name(user, target.spec.name)
 
     def is_port_taken(port: Port) -> bool:
         # A routing mesh port can belong to only one service anyway. With mode=host, a second service could keep the
@@ -44,12 +44,12 @@ def build_access_context(view: StoreView, user: User, service: ServiceSpec | Non
 
 def _find_cluster_ports(view: StoreView) -> set[int]:
     """Return the custom port numbers that this cluster uses instead of its default ports."""
-    found = {network.port for network in view.networks.all()}
-    found.add(0 if view.cluster is None else view.cluster.settings.data_path_port)
-    found |= {
+    ports = {network.port for network in view.networks.all()}
+    ports.add(0 if view.cluster is None else view.cluster.settings.data_path_port)
+    ports |= {
         int(node.manager.address.rpartition(":")[2]) for node in view.nodes() if node.manager and node.manager.address
     }
-    return found
+    return ports
 
 
 def _is_pool_subnet(view: StoreView, subnet_text: str) -> bool:
@@ -82,13 +82,17 @@ def find_requirements(view: StoreView, user: User, spec: ServiceSpec) -> list[Re
 
     Privileges are included even if the user has them. Objects in the user's own stacks are omitted.
     """
-    found = SPEC_ALLOW_LIST.find_requirements(spec, build_access_context(view, user, spec))
-    return [*drop_owned_requirements(user, found), *_iter_inherited_privileges(view, spec)]
+    requirements = SPEC_ALLOW_LIST.find_requirements(spec, build_access_context(view, user, spec))
+    return [*drop_owned_requirements(user, requirements), *_iter_inherited_privileges(view, spec)]
 
 
 def drop_owned_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
     """Return `requirements` without the ownership requirements for objects that the user owns."""
-    return [one for one in requirements if one.privilege is not None or not owns_name(user, one.name)]
+    return [
+        requirement
+        for requirement in requirements
+        if requirement.privilege is not None or not owns_name(user, requirement.name)
+    ]
 
 
 def drop_permitted_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
@@ -97,7 +101,11 @@ def drop_permitted_requirements(user: User, requirements: Iterable[Requirement])
     """
     if user.access is UserRole.ADMIN:
         return []
-    return [one for one in drop_owned_requirements(user, requirements) if one.privilege is None or not user.has_power]
+    return [
+        requirement
+        for requirement in drop_owned_requirements(user, requirements)
+        if requirement.privilege is None or not user.has_power
+    ]
 
 
 def _iter_inherited_privileges(view: StoreView, spec: ServiceSpec) -> Iterator[Requirement]:
@@ -148,11 +156,11 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """
-    for person in () if view.cluster is None else view.cluster.people:
-        if person.access is UserRole.DEPLOYER and owns_name(person, current.name):
-            for requirement in find_new_requirements(view, person, earlier, current):
+    for user in () if view.cluster is None else view.cluster.people:
+        if user.access is UserRole.DEPLOYER and owns_name(user, current.name):
+            for requirement in find_new_requirements(view, user, earlier, current):
                 return requirement.option
-            if describe_image_refusal(view, person, earlier, current):
+            if describe_image_refusal(view, user, earlier, current):
                 return "--image"
     return ""
 

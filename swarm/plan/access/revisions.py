@@ -40,7 +40,9 @@ def find_refused_requirements(
 def find_root_access(view: StoreView, user: User, spec: ServiceSpec) -> list[Requirement]:
     """Return the service's requirements that amount to root access on a node and that the user is not permitted to use."""
     return [
-        one for one in drop_permitted_requirements(user, find_requirements(view, user, spec)) if one.is_root_equivalent
+        requirement
+        for requirement in drop_permitted_requirements(user, find_requirements(view, user, spec))
+        if requirement.is_root_equivalent
     ]
 
 
@@ -91,7 +93,7 @@ def choose_confinement(
     else:
         base = inherited
     required = find_requirements(view, User("", UserRole.DEPLOYER, base.stacks), spec)
-    granted = {one.privilege for one in required if one.privilege is not None}
+    granted = {requirement.privilege for requirement in required if requirement.privilege is not None}
     if (
         old_spec is not None
         and old_spec.confinement is not None
@@ -100,7 +102,7 @@ def choose_confinement(
         # Privileges that the sidecar's target gained later were never granted to the sidecar, so the node must keep
         # refusing them.
         granted &= {*find_privileges(spec), *old_spec.confinement.granted, *(granted - ROOT_EQUIVALENT_PRIVILEGES)}
-    if any(one.privilege is None and one.option == MOUNT_OPTION for one in required):
+    if any(requirement.privilege is None and requirement.option == MOUNT_OPTION for requirement in required):
         granted.add(Privilege.FOREIGN_VOLUMES)
     if old_spec is not None and _is_image_granted(spec, old_spec, by_admin=not is_restricted):
         granted.add(Privilege.CHOSEN_IMAGE)

@@ -46,7 +46,7 @@ class TokenBuckets:
             return False
         self._full_at[key] = full_at
         if len(self._full_at) >= self._sweep_at:
-            self._full_at = {key: at for key, at in self._full_at.items() if at > now_s}
+            self._full_at = {key: full_at for key, full_at in self._full_at.items() if full_at > now_s}
             self._sweep_at = max(BUCKET_SWEEP_THRESHOLD, 2 * len(self._full_at))
         return True
 
@@ -81,19 +81,19 @@ class AuditBacklog:
 
     def take(self, limit: int) -> dict[CoalescingKey, AuditRecord]:
         """Remove and return the oldest records, up to `limit`."""
-        taken = dict(islice(self._records.items(), limit))
-        for key, record in taken.items():
+        batch = dict(islice(self._records.items(), limit))
+        for key, record in batch.items():
             del self._records[key]
             self._counts[record.principal] -= 1
             if not self._counts[record.principal]:
                 del self._counts[record.principal]
-        return taken
+        return batch
 
     def _merge(self, key: CoalescingKey, record: AuditRecord) -> None:
-        known = self._records.get(key)
-        if known is None:
+        existing = self._records.get(key)
+        if existing is None:
             self._counts[record.principal] = self._counts.get(record.principal, 0) + 1
-        self._records[key] = record if known is None else evolve(known, count=known.count + record.count)
+        self._records[key] = record if existing is None else evolve(existing, count=existing.count + record.count)
 
 
 def build_coalescing_key(record: AuditRecord) -> CoalescingKey:

@@ -37,13 +37,13 @@ class AuditQuery:
 
 def select_records(pages: Iterable[AuditPage], query: AuditQuery) -> Slices[tuple[list[AuditRecord], int]]:
     """Return the matching records, oldest first, and the number of older matches that the limit leaves out."""
-    found: list[AuditRecord] = []
+    matches: list[AuditRecord] = []
     for page in pages:
-        found += [record for record in page.records if matches_audit_query(query, record)]
+        matches += [record for record in page.records if matches_audit_query(query, record)]
         yield
-    found.sort(key=attrgetter("at", "index"))
-    omitted = max(0, len(found) - query.limit) if query.limit > 0 else 0
-    return found[omitted:], omitted
+    matches.sort(key=attrgetter("at", "index"))
+    omitted = max(0, len(matches) - query.limit) if query.limit > 0 else 0
+    return matches[omitted:], omitted
 
 
 def matches_audit_query(query: AuditQuery, record: AuditRecord) -> bool:

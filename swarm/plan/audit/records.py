@@ -100,8 +100,8 @@ def _list_changed_objects(view: StoreView, change: Change) -> Iterator[str]:
         case Create(Volume() | CsiVolume() as volume) | Update(Volume() | CsiVolume() as volume):
             yield f"volume/{volume.id}"
         case Update(Cluster() as cluster) if view.cluster is not None and cluster.people is not view.cluster.people:
-            before = {person.name: person for person in view.cluster.people}
-            yield from (f"user/{person.name}" for person in cluster.people if before.get(person.name) != person)
+            before = {user.name: user for user in view.cluster.people}
+            yield from (f"user/{user.name}" for user in cluster.people if before.get(user.name) != user)
 
 
 def _is_no_op(view: StoreView, change: Change) -> bool:
@@ -146,5 +146,5 @@ def _expand_id_prefix(view: StoreView, kind: Kind, prefix: str) -> str:
     """Return the full ID if exactly one object of this kind has an ID that starts with `prefix`. Otherwise, return
     `prefix` unchanged.
     """
-    found = [*islice(view.find_ids_by_prefix(kind, prefix), 2)] if len(prefix) >= ID_PREFIX_LENGTH_MIN else []
-    return found[0] if len(found) == 1 else prefix
+    ids = [*islice(view.find_ids_by_prefix(kind, prefix), 2)] if len(prefix) >= ID_PREFIX_LENGTH_MIN else []
+    return ids[0] if len(ids) == 1 else prefix

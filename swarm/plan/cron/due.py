@@ -50,9 +50,9 @@ def find_next_due(schedule: CronSchedule, name: str, after: Instant) -> Instant 
     day, hours = local.date(), [hour for hour in times.hours if hour >= local.hour - CLOCK_FOLD_HOURS_MAX]
     for _ in range(DUE_TIME_SEARCH_DAYS_MAX):
         if times.matches_date(day.month, day.day, day.isoweekday() % 7):
-            found = _find_first_due_time_on_day(times, zone, day, hours, after)
-            if found is not None:
-                return Instant(found)
+            due = _find_first_due_time_on_day(times, zone, day, hours, after)
+            if due is not None:
+                return Instant(due)
         day, hours = day + timedelta(days=1), list(times.hours)
     return None
 
@@ -60,12 +60,12 @@ def find_next_due(schedule: CronSchedule, name: str, after: Instant) -> Instant 
 def find_last_due(schedule: CronSchedule, name: str, after: Instant, now: Instant) -> Instant | None:
     """Return the latest time in `(after, now]` at which the job was due, or None if there is none."""
     for window_s in (*_LOOKBACK_WINDOWS_S, now):
-        found = None
+        last_due = None
         due = find_next_due(schedule, name, Instant(max(after, now - window_s)))
         while due is not None and due <= now:
-            found, due = due, find_next_due(schedule, name, due)
-        if found is not None or now - window_s <= after:
-            return found
+            last_due, due = due, find_next_due(schedule, name, due)
+        if last_due is not None or now - window_s <= after:
+            return last_due
     return None
 
 
@@ -77,22 +77,22 @@ def _find_first_due_time_on_day(
     Local hours near a daylight saving change may not be in chronological order, so the search stops only at an hour
     that the change does not affect.
     """
-    found: list[float] = []
+    due_times: list[float] = []
     for hour in hours:
         begin = datetime(day.year, day.month, day.day, hour)
         start, end = _to_timestamp(begin, zone, 0), _to_timestamp(begin + timedelta(minutes=59), zone, 1)
         # This hour does not have its normal length, so it overlaps a clock change and each minute is resolved separately.
         if end - start != 59 * 60:
             moments = (
-                at
+                due
                 for minute in times.minutes
-                for at in _resolve_transition_time(times, zone, begin + timedelta(minutes=minute))
+                for due in _resolve_transition_time(times, zone, begin + timedelta(minutes=minute))
             )
-            found += [at for at in moments if at > after]
+            due_times += [due for due in moments if due > after]
         elif start + 60 * times.minutes[-1] > after:
-            found.append(next(at for minute in times.minutes if (at := start + 60 * minute) > after))
+            due_times.append(next(due for minute in times.minutes if (due := start + 60 * minute) > after))
             break
-    return min(found, default=None)
+    return min(due_times, default=None)
 
 
 def _resolve_transition_time(times: CronExpression, zone: ZoneInfo, local: datetime) -> Iterator[float]:

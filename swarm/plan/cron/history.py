@@ -76,11 +76,11 @@ def finish_run(run: JobRun, outcome: JobRunOutcome, now: Instant) -> JobRun:
 
     The run may have ended long before `now`, if the cluster had no leader or if an earlier release did not record runs.
     """
-    at = min(max(outcome.last_end, run.started_at) if outcome.last_end else now, now)
+    ended_at = min(max(outcome.last_end, run.started_at) if outcome.last_end else now, now)
     if outcome.failed is None:
-        return evolve(run, state=RunState.COMPLETED, ended_at=at, exit_code=0)
+        return evolve(run, state=RunState.COMPLETED, ended_at=ended_at, exit_code=0)
     code = outcome.failed.status.exit_code
-    return evolve(run, state=RunState.FAILED, ended_at=at, exit_code=code, note=outcome.failure)
+    return evolve(run, state=RunState.FAILED, ended_at=ended_at, exit_code=code, note=outcome.failure)
 
 
 def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
@@ -93,13 +93,13 @@ def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
 
 def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
     """Return the service with its run history set to `runs`. Of the finished runs, only the most recent are kept."""
-    found = list(runs)
-    surplus = sum(not run.is_open for run in found) - RUN_HISTORY_MAX
-    for run in tuple(found):
+    history = list(runs)
+    surplus = sum(not run.is_open for run in history) - RUN_HISTORY_MAX
+    for run in tuple(history):
         if surplus > 0 and not run.is_open:
-            found.remove(run)
+            history.remove(run)
             surplus -= 1
-    return service if tuple(found) == service.runs else evolve(service, runs=tuple(found))
+    return service if tuple(history) == service.runs else evolve(service, runs=tuple(history))
 
 
 def _record_skipped_run(service: Service, due_at: Instant, note: str) -> Service:

@@ -74,9 +74,9 @@ class RunsPlanner:
                 return ()
             # Evaluating a run reads all its tasks, so count terminations down and replan only when the run could be
             # finished.
-            left = memory.left.get(after.service_id, 1)
-            if left > 1:
-                memory.left[after.service_id] = left - 1
+            remaining = memory.left.get(after.service_id, 1)
+            if remaining > 1:
+                memory.left[after.service_id] = remaining - 1
                 return ()
             return (after.service_id,)
         return (after.id,) if isinstance(after, Service) and is_job(after.spec) else ()
@@ -127,8 +127,8 @@ def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, n
         if run.state is RunState.RUNNING:
             verdict = evaluate_run(view, service, run.number - 1)
             if verdict.left:
-                left = verdict.left - len(verdict.away)
-                memory.left[service.id] = min(left, memory.left.get(service.id, left))
+                remaining = verdict.left - len(verdict.away)
+                memory.left[service.id] = min(remaining, memory.left.get(service.id, remaining))
                 if isinstance(service.spec.mode, GlobalJob):
                     memory.on_nodes.add(service.id)
             else:
@@ -168,10 +168,10 @@ def _start_due_run(
         since = now
         service = evolve(service, due_after=now)
     name = service.spec.name
-    at = find_last_due(schedule, name, since, now) if since < now else None
-    if at is not None:
-        service = history.handle_due_time(_fail_runs_on_lost_nodes(view, service, now), schedule, at, now)
-    return service, find_next_due(schedule, name, max(since, at or NEVER))
+    due_at = find_last_due(schedule, name, since, now) if since < now else None
+    if due_at is not None:
+        service = history.handle_due_time(_fail_runs_on_lost_nodes(view, service, now), schedule, due_at, now)
+    return service, find_next_due(schedule, name, max(since, due_at or NEVER))
 
 
 def start_manual_run(view: StoreView, service: Service, now: Instant, started_by: str) -> Service:

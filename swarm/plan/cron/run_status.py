@@ -105,9 +105,9 @@ def _group_run_tasks(view: StoreView, service: Service, iteration: int) -> Itera
         yield from on_nodes.values()
         return
     slots = view.slots_of_service(service.id)
-    wanted = service.spec.mode.total_completions if isinstance(service.spec.mode, ReplicatedJob) else len(slots)
+    slot_count = service.spec.mode.total_completions if isinstance(service.spec.mode, ReplicatedJob) else len(slots)
     for tasks in [
-        tasks for number, tasks in slots.items() if int(number) < wanted
+        tasks for number, tasks in slots.items() if int(number) < slot_count
     ]:  # the job may have had more slots earlier
-        if found := [task for task in tasks if task.job_iteration == iteration]:
-            yield found
+        if run_tasks := [task for task in tasks if task.job_iteration == iteration]:
+            yield run_tasks

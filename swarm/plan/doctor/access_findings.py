@@ -23,26 +23,26 @@ from swarm.plan.formatting import format_list
 
 def find_excess_privileges(view: StoreView, service: Service) -> Iterator[Finding]:
     """Yield a finding if the service still has a setting that its deployer is no longer allowed to add."""
-    found: Finding | None = None
+    finding: Finding | None = None
     former: ServiceSpec | None = None
     for revision in view.revisions_of(service.id):
         if revision.author.startswith(USER_PREFIX) and not _is_admin(view, revision.author):
-            found = _check_revision_privileges(view, service, revision, former) or found
+            finding = _check_revision_privileges(view, service, revision, former) or finding
         elif former is not None and _is_admin_forced_update(revision, former):
-            found = None
+            finding = None
         former = revision.spec
-    if found is not None:
-        yield found
+    if finding is not None:
+        yield finding
 
 
 def _find_user(view: StoreView, author: str) -> User | None:
-    people = () if view.cluster is None else view.cluster.people
-    return next((person for person in people if f"{USER_PREFIX}{person.name}" == author), None)
+    users = () if view.cluster is None else view.cluster.people
+    return next((user for user in users if f"{USER_PREFIX}{user.name}" == author), None)
 
 
 def _is_admin(view: StoreView, author: str) -> bool:
-    person = _find_user(view, author)
-    return person is not None and person.access is UserRole.ADMIN
+    user = _find_user(view, author)
+    return user is not None and user.access is UserRole.ADMIN
 
 
 def _is_admin_forced_update(revision: Revision, previous_spec: ServiceSpec) -> bool:
@@ -63,10 +63,12 @@ def _check_revision_privileges(
     name, user = service.spec.name, _find_user(view, revision.author)
     is_deployer = user is not None and user.access is UserRole.DEPLOYER and owns_name(user, name)
     # The role of a deleted user is unknown, so report only root-equivalent access, and only as a suggestion.
-    person = user if user is not None and is_deployer else User("", UserRole.DEPLOYER, (name.partition("_")[0],))
-    present = set(find_requirements(view, person, service.spec))
-    refused = [one for one in find_refused_requirements(view, person, revision.spec, previous_spec) if one in present]
-    refused = [one for one in refused if is_deployer or one.is_root_equivalent]
+    deployer = user if user is not None and is_deployer else User("", UserRole.DEPLOYER, (name.partition("_")[0],))
+    current = set(find_requirements(view, deployer, service.spec))
+    refused = [
+        item for item in find_refused_requirements(view, deployer, revision.spec, previous_spec) if item in current
+    ]
+    refused = [item for item in refused if is_deployer or item.is_root_equivalent]
     if not refused:
         return None
     text = (
@@ -75,7 +77,7 @@ def _check_revision_privileges(
         "Remove the setting, or approve the revision with a forced update"
     )
     remedy = f"swarm svc inspect {quote_for_shell(name)}\nswarm svc update {quote_for_shell(name)} --force"
-    is_urgent = is_deployer and any(one.is_root_equivalent for one in refused)
+    is_urgent = is_deployer and any(item.is_root_equivalent for item in refused)
     return Finding(Check.ACCESS, text, remedy, is_suggestion=not is_urgent)
 
 

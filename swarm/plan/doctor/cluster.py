@@ -43,7 +43,7 @@ def check_cluster(
     examined_nodes: Sequence[ExaminedNode], members: Sequence[MemberState], cluster: Cluster, now: Instant
 ) -> Iterator[Finding]:
     """Yield the cluster-wide findings. `examined_nodes` must include every node."""
-    names = {one.node.id: one.name for one in examined_nodes}
+    names = {examined.node.id: examined.name for examined in examined_nodes}
     yield from _check_managers(examined_nodes, [member for member in members if not member.is_learner], names)
     for member in members:
         if member.is_reachable and member.behind > MANAGER_LAG_ENTRIES_MAX:
@@ -58,8 +58,8 @@ def _check_managers(
     examined_nodes: Sequence[ExaminedNode], voters: Sequence[MemberState], names: Mapping[NodeId, str]
 ) -> Iterator[Finding]:
     # Quote the names: nodes choose their own, and remedies are pasted into shells.
-    ready = [one for one in examined_nodes if one.node.status.state is NodeState.READY]
-    spare = [quote_for_shell(one.name) for one in ready if one.node.spec.desired_role is Role.WORKER]
+    ready = [examined for examined in examined_nodes if examined.node.status.state is NodeState.READY]
+    spare = [quote_for_shell(examined.name) for examined in ready if examined.node.spec.desired_role is Role.WORKER]
     lost = [names.get(member.node_id, member.node_id) for member in voters if not member.is_reachable]
     needed, answering = len(voters) // 2 + 1, len(voters) - len(lost)
     if lost and answering <= needed:
@@ -67,7 +67,7 @@ def _check_managers(
             f"{answering} of {len(voters)} managers are reachable, and {needed} are needed for a quorum: if "
             "another one fails, no changes can be made"
         )
-        locked = [one.name for one in examined_nodes if one.waits_for_key and one.name in lost]
+        locked = [examined.name for examined in examined_nodes if examined.waits_for_key and examined.name in lost]
         if locked:
             yield Finding(Check.MANAGERS, f"{text}. Unlock {format_list(locked)}", UNLOCK_COMMAND, on=locked[0])
             return
@@ -76,11 +76,11 @@ def _check_managers(
         yield Finding(Check.MANAGERS, text, "\n".join([f"swarm node rm --force {quote_for_shell(lost[0])}", *replace]))
         return
     # Count by desired role, since nodes that were just promoted are not voters yet.
-    managers = [one for one in examined_nodes if one.node.spec.desired_role is Role.MANAGER]
+    managers = [examined for examined in examined_nodes if examined.node.spec.desired_role is Role.MANAGER]
     if not lost and managers and len(managers) % 2 == 0:
         text = f"with {len(managers)} managers, the cluster tolerates no more failures than with {len(managers) - 1}"
         leaders = {member.node_id for member in voters if member.is_leader}
-        follower = next(one.name for one in managers if one.node.id not in leaders)
+        follower = next(manager.name for manager in managers if manager.node.id not in leaders)
         remedy = f"swarm node promote {spare[0]}" if spare else f"swarm node demote {quote_for_shell(follower)}"
         yield Finding(Check.MANAGERS, text, remedy, is_suggestion=True)
     elif len(managers) == 1 and len(ready) >= MANAGER_SUGGESTION_NODES_MIN:
@@ -94,9 +94,13 @@ def _check_managers(
 def _check_duplicate_addresses(examined_nodes: Sequence[ExaminedNode]) -> Iterator[Finding]:
     """Yield a finding for each address that is shared by nodes on different hosts."""
     boots: defaultdict[str, dict[str, str]] = defaultdict(dict)
-    for one in examined_nodes:
-        if isinstance(one.answer, TimedNodeFacts) and one.node.status.address and one.answer.facts.machine.boot_id:
-            boots[one.node.status.address].setdefault(one.answer.facts.machine.boot_id, one.name)
+    for examined in examined_nodes:
+        if (
+            isinstance(examined.answer, TimedNodeFacts)
+            and examined.node.status.address
+            and examined.answer.facts.machine.boot_id
+        ):
+            boots[examined.node.status.address].setdefault(examined.answer.facts.machine.boot_id, examined.name)
     for address, machines in boots.items():
         if len(machines) > 1:
             last = [*machines.values()][-1]
@@ -112,7 +116,7 @@ def _check_root_certificate(
 ) -> Iterator[Finding]:
     if cluster.rotation is not None:
         issuer = hash_root_key(cluster.rotation.certificate)
-        behind = [one.name for one in examined_nodes if not has_rotated_certificate(one.node, issuer)]
+        behind = [examined.name for examined in examined_nodes if not has_rotated_certificate(examined.node, issuer)]
         rotation_status = f"is waiting for {format_list(behind)}" if behind else "is about to finish"
         text = f"the rotation of the cluster's root certificate {rotation_status}"
         yield Finding(Check.ROOT, text, "swarm ca show", is_suggestion=True)

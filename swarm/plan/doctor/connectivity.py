@@ -49,9 +49,9 @@ def attribute_connectivity_faults(pairs: Iterable[tuple[NodeId, NodeId]]) -> Ite
     If two nodes fail only with each other, both get a fault, since either node may need fixing.
     """
     failed_peers: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
-    for one, other in pairs:
-        failed_peers[one].add(other)
-        failed_peers[other].add(one)
+    for first, other in pairs:
+        failed_peers[first].add(other)
+        failed_peers[other].add(first)
     counts = {id: len(others) for id, others in failed_peers.items()}
     for id in sorted(failed_peers, key=lambda id: (-counts[id], id)):
         if others := tuple(sorted(failed_peers[id])):
@@ -69,7 +69,7 @@ def check_connectivity(
     """Yield the findings for network paths between nodes. `probe_results` holds the results of each node's connectivity
     probes.
     """
-    ends = {one.node.id: one for one in examined_nodes}
+    ends = {examined.node.id: examined for examined in examined_nodes}
 
     def build_findings(
         check: Check,
@@ -87,7 +87,7 @@ def check_connectivity(
         most = None if sum(map(len, broken.values())) <= FAILED_PAIRS_MAX else FAILED_PEERS_PER_NODE_MAX
         failed = [
             *attribute_connectivity_faults(
-                (id, other) for id, each in broken.items() for other in each[:most] if other in ends
+                (id, other) for id, peers in broken.items() for other in peers[:most] if other in ends
             )
         ]
         met = {id for fault in failed for id in (fault.node, *fault.others)}
@@ -116,14 +116,14 @@ def check_connectivity(
     yield from build_findings(Check.TUNNEL, _list_unencrypted_peers, text, build_open_ports_command)
     text = "packets {} are not encrypted: a firewall drops traffic that arrives through the tunnel"
     yield from build_findings(Check.TUNNEL, lambda facts: facts.stuck, text, lambda end, _: _build_tunnel_remedy(end))
-    short = [(id, each) for id, facts in probe_results.items() for each in facts.short]
+    short = [(id, limit) for id, facts in probe_results.items() for limit in facts.short]
     if short:
-        size = min(each.size_bytes for _, each in short)
+        size = min(limit.size_bytes for _, limit in short)
         text = (
             f"container packets larger than {size:,} bytes are dropped {{}}; the network must carry packets of "
             f"{MESH_MTU:,} bytes"
         )
-        has_mesh = any(ends[id].has_mesh for one, each in short for id in (one, each.node_id) if id in ends)
+        has_mesh = any(ends[id].has_mesh for source, limit in short for id in (source, limit.node_id) if id in ends)
         # A network's MTU cannot be changed, so containers need a new network.
         shorter = (
             f"ip link set dev {MESH_DEVICE_NAME} mtu {size}"
@@ -132,7 +132,7 @@ def check_connectivity(
         )
         yield from build_findings(
             Check.PACKET_SIZE,
-            lambda facts: [each.node_id for each in facts.short],
+            lambda facts: [limit.node_id for limit in facts.short],
             text,
             lambda *_: shorter,
             on_manager=not has_mesh,
@@ -168,23 +168,25 @@ def check_manager_ports(examined_nodes: Sequence[ExaminedNode]) -> Iterator[Find
     """Yield findings for managers that nodes cannot connect to. Managers that did not reply to the leader are skipped,
     since they already have a finding.
     """
-    answered = [(one, one.answer.facts) for one in examined_nodes if isinstance(one.answer, TimedNodeFacts)]
+    answered = [
+        (examined, examined.answer.facts) for examined in examined_nodes if isinstance(examined.answer, TimedNodeFacts)
+    ]
     managers = {
-        one.node.manager.address: one.node.id
-        for one, _ in answered
+        examined.node.manager.address: examined.node.id
+        for examined, _ in answered
         # demoted managers stop listening
-        if one.node.manager is not None and one.node.spec.desired_role is Role.MANAGER
+        if examined.node.manager is not None and examined.node.spec.desired_role is Role.MANAGER
     }
-    why: dict[frozenset[NodeId], str] = {}
-    for one, facts in answered:
+    errors: dict[frozenset[NodeId], str] = {}
+    for examined, facts in answered:
         for reach in facts.managers:
-            manager = managers.get(reach.address, one.node.id)
-            if reach.problem and manager != one.node.id:
-                why[frozenset((one.node.id, manager))] = truncate_node_text(reach.problem)
-    ends = {one.node.id: one for one, _ in answered}
-    for fault in attribute_connectivity_faults((one, other) for one, other in map(sorted, why)):
+            manager = managers.get(reach.address, examined.node.id)
+            if reach.problem and manager != examined.node.id:
+                errors[frozenset((examined.node.id, manager))] = truncate_node_text(reach.problem)
+    ends = {examined.node.id: examined for examined, _ in answered}
+    for fault in attribute_connectivity_faults((first, other) for first, other in map(sorted, errors)):
         end, others = ends[fault.node], sorted((ends[id] for id in fault.others), key=lambda other: other.name)
-        names, problem = tuple([other.name for other in others]), why[frozenset((fault.node, fault.others[0]))]
+        names, problem = tuple([other.name for other in others]), errors[frozenset((fault.node, fault.others[0]))]
         if end.node.manager is not None:
             text = f"{format_list(names)} cannot connect to this manager at {end.node.manager.address}: {problem}"
             yield Finding(

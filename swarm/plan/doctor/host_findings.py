@@ -100,8 +100,8 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
             Check.DISK_ROOM, f"{disk} is not writable: {facts.disk_problem}", f"dmesg | tail -n 20; {largest}"
         )
     elif facts.free_bytes < min(FREE_DISK_BYTES_MIN, FREE_SPACE_RATIO_MIN * facts.size_bytes):
-        left = f"{facts.free_bytes / 2**20:,.0f} MiB of {facts.size_bytes / 2**20:,.0f} MiB free"
-        yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {left}", largest)
+        free_text = f"{facts.free_bytes / 2**20:,.0f} MiB of {facts.size_bytes / 2**20:,.0f} MiB free"
+        yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {free_text}", largest)
     if facts.files and facts.free_files < FREE_INODE_RATIO_MIN * facts.files:
         text = f"{disk} is running out of inodes: it can hold only {facts.free_files:,} more files"
         yield make_finding(Check.DISK_FILES, text, f"df -i {path}")

@@ -108,16 +108,22 @@ def compute_median_clock_offset_s(examined_nodes: Sequence[ExaminedNode]) -> flo
 
     The median serves as the reference because the leader's clock may itself be wrong.
     """
-    clocks = sorted(one.answer.ahead_s for one in examined_nodes if isinstance(one.answer, TimedNodeFacts))
+    clocks = sorted(
+        examined.answer.ahead_s for examined in examined_nodes if isinstance(examined.answer, TimedNodeFacts)
+    )
     return clocks[(len(clocks) - 1) // 2] if len(clocks) >= CLOCKS_FOR_MEDIAN_MIN else 0.0
 
 
 def mark_locked_managers(examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:
     """Return the nodes, with `waits_for_key` set on unresponsive managers that have reported being locked."""
-    managers = [one for one in examined_nodes if one.node.role is Role.MANAGER]
-    reported = {id for one in managers if isinstance(one.answer, TimedNodeFacts) for id in one.answer.facts.locked}
-    locked = {one.node.id for one in managers if isinstance(one.answer, ExaminationFailure)} & reported
-    return [evolve(one, waits_for_key=True) if one.node.id in locked else one for one in examined_nodes]
+    managers = [examined for examined in examined_nodes if examined.node.role is Role.MANAGER]
+    reported = {
+        id for manager in managers if isinstance(manager.answer, TimedNodeFacts) for id in manager.answer.facts.locked
+    }
+    locked = {manager.node.id for manager in managers if isinstance(manager.answer, ExaminationFailure)} & reported
+    return [
+        evolve(examined, waits_for_key=True) if examined.node.id in locked else examined for examined in examined_nodes
+    ]
 
 
 def check_node(examined_node: ExaminedNode, baseline: NodeBaseline) -> Iterator[Finding]:
@@ -138,15 +144,15 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
     yield from _check_clock_and_certificate(examined_node, examined_node.answer, baseline)
     uses_networks = bool(examined_node.node.number) and "docker" in examined_node.node.description.executors
     machine = examined_node.answer.facts.machine
-    found = list(check_host(machine, examined_node.name, is_manager=is_manager, uses_networks=uses_networks))
-    yield from found
+    findings = list(check_host(machine, examined_node.name, is_manager=is_manager, uses_networks=uses_networks))
+    yield from findings
     if examined_node.node.id in baseline.holders and not machine.has_watchdog:
         text = (
             "no watchdog reboots the host if it hangs, so a task that must never run twice could resume there afterward"
         )
         yield examined_node.make_finding(Check.WATCHDOG, text, ENABLE_WATCHDOG_COMMAND, is_suggestion=True)
     # A missing tool already explains the missing capabilities.
-    if not any(finding.check == Check.PROGRAM and not finding.is_suggestion for finding in found):
+    if not any(finding.check == Check.PROGRAM and not finding.is_suggestion for finding in findings):
         yield from _check_capabilities(examined_node)
 
 
@@ -188,11 +194,11 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
         if is_unused:
             text = "docker is not responding, so no containers can run here; no service currently uses containers"
         yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
-    for port, why in described.refused_ports:
+    for port, reason in described.refused_ports:
         number = port.partition("/")[0]
         remedy = f"ss -lntup {quote_for_shell(f'sport = :{number}')}"
         yield examined_node.make_finding(
-            Check.PUBLISHED_PORT, f"this node cannot serve the published port {port}: {why}", remedy
+            Check.PUBLISHED_PORT, f"this node cannot serve the published port {port}: {reason}", remedy
         )
     if SLOW_TUNNEL_PLUGIN in described.plugins and examined_node.node.number:
         text = (
@@ -211,9 +217,9 @@ def _check_reported_state(
     if facts.state != READY_STATE:
         yield examined_node.make_finding(Check.STATE, facts.state, "swarm status")
     # Unresponsive executors are already reported by `_check_stored_state`.
-    known = tuple(map(format_unresponsive_runtime_note, examined_node.node.description.silent))
+    runtime_notes = tuple(map(format_unresponsive_runtime_note, examined_node.node.description.silent))
     for note in facts.notes:
-        if not note.startswith(known):
+        if not note.startswith(runtime_notes):
             yield examined_node.make_finding(Check.NOTE, note, "swarm status")
     if facts.release != leader_release:
         text = (
@@ -231,21 +237,21 @@ def _check_clock_and_certificate(
     """
     ahead_s, error_s = timed_facts.ahead_s - baseline.clock_s, timed_facts.error_s
     validity = Validity(timed_facts.facts.certificate_from, timed_facts.facts.certificate_until)
-    at = baseline.now + baseline.clock_s
+    now = baseline.now + baseline.clock_s
     if abs(ahead_s) > CLOCK_SKEW_MAX_S + error_s:
         direction = "ahead of" if ahead_s > 0 else "behind"
         text = (
             f"this node's clock is {abs(ahead_s):,.1f} s {direction} the other nodes (margin of error: {error_s:.2g} s)"
         )
-        if ahead_s < -CERTIFICATE_BACKDATE_S or at + ahead_s > validity.not_after:
+        if ahead_s < -CERTIFICATE_BACKDATE_S or now + ahead_s > validity.not_after:
             text += ", so the node rejects valid certificates"
         yield examined_node.make_finding(Check.CLOCK, text, "timedatectl set-ntp true")
-    if at >= validity.not_after:
+    if now >= validity.not_after:
         text = "this node's certificate has expired, so it cannot connect to other nodes"
         yield examined_node.make_finding(Check.CERTIFICATE, text, RESTART_COMMAND)
         return
     last = compute_renewal_time(validity, 1.0)
-    if at > last + min(CERTIFICATE_RENEWAL_GRACE_S, (validity.not_after - last) / 2):
-        time_left = f"{(validity.not_after - at) / 3600:,.1f} hours"
+    if now > last + min(CERTIFICATE_RENEWAL_GRACE_S, (validity.not_after - last) / 2):
+        time_left = f"{(validity.not_after - now) / 3600:,.1f} hours"
         text = f"this node's certificate expires in {time_left} and should have been renewed by now"
         yield examined_node.make_finding(Check.CERTIFICATE, text, RESTART_COMMAND)

@@ -29,16 +29,18 @@ def select_probe_pairs(
     count = len(ring)
     reach = (count - 1) // 2 if all_pairs or count <= ALL_PAIRS_NODES_MAX else PROBED_PEERS_PER_NODE
     twice = ring * 2
-    found = {id: twice[at + 1 : at + 1 + reach] for at, id in enumerate(ring)}
+    peers = {id: twice[index + 1 : index + 1 + reach] for index, id in enumerate(ring)}
     if reach == (count - 1) // 2:
         if count % 2 == 0:  # nodes that are opposite each other in the ring
-            for at in range(count // 2):
-                found[ring[at]].append(ring[at + count // 2])
-        return found
+            for index in range(count // 2):
+                peers[ring[index]].append(ring[index + count // 2])
+        return peers
     central = [id for id in ring if id in managers]
-    for id, others in found.items():
-        others += [each for each in central if each != id and each not in others and id not in found[each]]
-    return found
+    for id, others in peers.items():
+        others += [
+            manager for manager in central if manager != id and manager not in others and id not in peers[manager]
+        ]
+    return peers
 
 
 def count_all_pairs(node_count: int) -> int:

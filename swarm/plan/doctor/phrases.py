@@ -32,4 +32,4 @@ def quote_for_shell(text: str) -> str:
     Unprintable characters are replaced, because each line of a remedy is a separate command and a newline would start a
     new one.
     """
-    return quote("".join(each if each.isprintable() else "?" for each in text[:PATH_MAX]))
+    return quote("".join(char if char.isprintable() else "?" for char in text[:PATH_MAX]))

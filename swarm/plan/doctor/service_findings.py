@@ -67,13 +67,13 @@ def plan_port_probes(
     The nodes are arranged in a ring, and each node probes the ports of its neighbor. A node probes its own ports if
     there is no other host.
     """
-    found: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
-    for at, entry in enumerate(ingress_nodes):
-        asker = _pick_probing_node(at, entry, probers)
-        found[asker.node_id] += [
+    endpoints: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
+    for index, entry in enumerate(ingress_nodes):
+        prober = _pick_probing_node(index, entry, probers)
+        endpoints[prober.node_id] += [
             ProbeEndpoint(entry.node_id, entry.host, port) for port in ports for _ in range(CONNECTIONS_PER_PORT)
         ]
-    return found
+    return endpoints
 
 
 def plan_transfer_probes(
@@ -83,11 +83,11 @@ def plan_transfer_probes(
 
     `ports` gives each node's transfer port, or 0 if the node has nothing to send.
     """
-    found: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
-    for at, entry in enumerate(ingress_nodes):
-        if ports[entry.node_id] and (asker := _pick_probing_node(at, entry, ingress_nodes)) != entry:
-            found[asker.node_id].append(ProbeEndpoint(entry.node_id, entry.host, ports[entry.node_id]))
-    return found
+    endpoints: defaultdict[NodeId, list[ProbeEndpoint]] = defaultdict(list)
+    for index, entry in enumerate(ingress_nodes):
+        if ports[entry.node_id] and (prober := _pick_probing_node(index, entry, ingress_nodes)) != entry:
+            endpoints[prober.node_id].append(ProbeEndpoint(entry.node_id, entry.host, ports[entry.node_id]))
+    return endpoints
 
 
 def _pick_probing_node(index: int, target: IngressNode, probers: Sequence[IngressNode]) -> IngressNode:
@@ -113,20 +113,20 @@ def check_services(
     examined_nodes: Sequence[ExaminedNode], probes: Mapping[NodeId, ServiceProbes], ports: Sequence[ProbedPort]
 ) -> Iterator[Finding]:
     """Yield the problems that clients of the services would encounter."""
-    names = {one.node.id: one.name for one in examined_nodes}
+    names = {examined.node.id: examined.name for examined in examined_nodes}
     yield from _check_published_ports(names, list(probes.values()), {port.published: port for port in ports})
     yield from _check_transfer_ports(examined_nodes, probes)
-    for id, each in probes.items():
+    for id, probe in probes.items():
         node = names[id]
-        broken = [(asked, why) for asked, why in zip(each.names, each.facts.names, strict=False) if why]
+        broken = [(query, error) for query, error in zip(probe.names, probe.facts.names, strict=False) if error]
         if broken:
             services = format_list([name.name for name, _ in broken])
             text = f"containers on this node cannot reach {services} by name: {truncate_node_text(broken[0][1])}"
             remedy = "iptables -I INPUT -i swarm-+ -p udp --dport 53 -j ACCEPT\niptables -L INPUT -nv"
             yield Finding(Check.NAME, text, remedy, node, on=node)
-        for image, why in zip(each.images, each.facts.images, strict=False):
-            if why:
-                text = f"this node cannot pull the image {image} from its registry: {truncate_node_text(why)}"
+        for image, error in zip(probe.images, probe.facts.images, strict=False):
+            if error:
+                text = f"this node cannot pull the image {image} from its registry: {truncate_node_text(error)}"
                 yield Finding(Check.IMAGE, text, f"docker pull {quote_for_shell(image)}", node, on=node)
 
 
@@ -138,18 +138,18 @@ def _check_transfer_ports(
     The findings are suggestions rather than problems, because a node behind NAT is only expected to receive transfers,
     not to serve them.
     """
-    ends = {one.node.id: one for one in examined_nodes}
+    ends = {examined.node.id: examined for examined in examined_nodes}
     answers = (
         (ends[id].name, endpoint, error)
-        for id, each in probes.items()
-        for endpoint, error in zip(each.transfers, each.facts.doors[len(each.doors) :], strict=False)
+        for id, probe in probes.items()
+        for endpoint, error in zip(probe.transfers, probe.facts.doors[len(probe.doors) :], strict=False)
     )
     remedies: dict[tuple[int, bool], str] = {}
     for client_node, endpoint, error in answers:
         if error:
             end = ends[endpoint.entry]
             if (kind := (endpoint.port, end.has_firewalld)) not in remedies:
-                nodes = [one.node for one in examined_nodes]
+                nodes = [examined.node for examined in examined_nodes]
                 remedies[kind] = build_allow_commands(
                     f"-p tcp --dport {endpoint.port}", nodes, has_firewalld=end.has_firewalld
                 )
@@ -188,36 +188,36 @@ def check_rejected_tasks(
     examined_nodes: Sequence[ExaminedNode], rejected_tasks: Mapping[NodeId, Sequence[RejectedTask]]
 ) -> Iterator[Finding]:
     """Yield a finding for each node that cannot start tasks."""
-    for one in examined_nodes:
-        if found := rejected_tasks.get(one.node.id):
-            names = format_list(sorted({each.service for each in found}))
-            why = found[0].why
-            remedy = f"swarm svc why {quote_for_shell(found[0].service)}"
-            if "iptables" in why:  # the engine's rules were flushed, or the iptables backend was switched
+    for examined in examined_nodes:
+        if tasks := rejected_tasks.get(examined.node.id):
+            names = format_list(sorted({task.service for task in tasks}))
+            error = tasks[0].why
+            remedy = f"swarm svc why {quote_for_shell(tasks[0].service)}"
+            if "iptables" in error:  # the engine's rules were flushed, or the iptables backend was switched
                 remedy = "systemctl restart docker"
-            text = f"this node cannot start tasks of {names}: {truncate_node_text(why)}"
-            yield one.make_finding(Check.RUNTIME, text, remedy)
+            text = f"this node cannot start tasks of {names}: {truncate_node_text(error)}"
+            yield examined.make_finding(Check.RUNTIME, text, remedy)
 
 
 def _check_published_ports(
     names: Mapping[NodeId, str], probes: Sequence[ServiceProbes], ports: Mapping[int, ProbedPort]
 ) -> Iterator[Finding]:
     answers: defaultdict[int, defaultdict[NodeId, list[str]]] = defaultdict(lambda: defaultdict(list))
-    for each in probes:
-        for door, why in zip(each.doors, each.facts.doors, strict=False):
-            answers[door.port][door.entry].append(why)
+    for probe in probes:
+        for endpoint, error in zip(probe.doors, probe.facts.doors, strict=False):
+            answers[endpoint.port][endpoint.entry].append(error)
     closed: defaultdict[NodeId, dict[int, str]] = defaultdict(dict)
     for number, entries in answers.items():
         port = ports[number]
-        unreachable = {entry: whys[0] for entry, whys in entries.items() if all(whys)}
-        failed = [why for whys in entries.values() for why in whys if why]
+        unreachable = {entry: errors[0] for entry, errors in entries.items() if all(errors)}
+        failed = [error for errors in entries.values() for error in errors if error]
         # A port that fails through every node points to the service, one that fails through some nodes points to those
         # nodes, and intermittent failures point to a single task.
         if len(unreachable) == len(entries):
             yield _describe_unreachable_port(port, failed)
         elif unreachable:
-            for entry, why in unreachable.items():
-                closed[entry][number] = why
+            for entry, error in unreachable.items():
+                closed[entry][number] = error
         elif failed:
             count = sum(map(len, entries.values()))
             text = (
@@ -239,7 +239,7 @@ def _check_published_ports(
 
 def _describe_unreachable_port(port: ProbedPort, errors: Sequence[str]) -> Finding:
     service, text = quote_for_shell(port.service), f"port {port.published} of {port.service}"
-    if any(CONNECTION_REFUSED_TEXT in why for why in errors):
+    if any(CONNECTION_REFUSED_TEXT in error for error in errors):
         text += f" refuses connections on all nodes: the service is not listening on port {port.target}"
         return Finding(Check.PUBLISHED_PORT, text, f"swarm svc logs {service} --tail 20; swarm svc inspect {service}")
     text += " does not respond on any node; a firewall may be blocking the nodes on purpose"

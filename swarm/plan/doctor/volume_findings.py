@@ -45,13 +45,13 @@ def check_volume(view: StoreView, volume: Volume | CsiVolume, now: Instant) -> l
     if volume.is_unlisted:
         return []
     errors = [*_check_local_volume(view, volume), *_check_replicas(view, volume, now)]
-    found = [_build_finding(view, volume.id, text, nodes) for text, nodes in errors]
-    found += _check_aborted_move(view, volume, now)
+    findings = [_build_finding(view, volume.id, text, nodes) for text, nodes in errors]
+    findings += _check_aborted_move(view, volume, now)
     if problem := find_volume_problem(view, volume):
         # A remedy must be a command that can be pasted. Choosing a directory is the operator's decision, so that advice
         # goes in the text.
         text = "; ".join(filter(None, (truncate_node_text(problem.text), problem.remedy)))
-        nodes = {*volume.nodes, *(one.node_id for one in find_conflicts(volume))} - {NO_NODE}
+        nodes = {*volume.nodes, *(directory.node_id for directory in find_conflicts(volume))} - {NO_NODE}
         return [
             Finding(
                 Check.VOLUME,
@@ -59,9 +59,9 @@ def check_volume(view: StoreView, volume: Volume | CsiVolume, now: Instant) -> l
                 f"swarm volume inspect {quote_for_shell(volume.id)}",
                 peers=_list_node_names(view, nodes),
             ),
-            *found,
+            *findings,
         ]
-    return [*found, *_suggest_volume_cleanup(view, volume)]
+    return [*findings, *_suggest_volume_cleanup(view, volume)]
 
 
 def _build_finding(
@@ -101,7 +101,7 @@ def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[t
     if copies.kept and len(holders) < health.rule.count and not is_being_added:
         yield (
             f"has {len(holders)} of {health.rule.count} copies on nodes that are up",
-            [one.node_id for one in copies.kept],
+            [replica.node_id for replica in copies.kept],
         )
     for copy in health.available:
         if now - copy.at > health.stale_after_s:
@@ -113,19 +113,24 @@ def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[t
 
 
 def _suggest_volume_cleanup(view: StoreView, volume: Volume) -> Iterator[Finding]:
-    related = [(one, classify_directory(volume, one)) for one in volume.directories if not one.is_empty]
+    related = [
+        (directory, classify_directory(volume, directory)) for directory in volume.directories if not directory.is_empty
+    ]
     separate = [
-        one.node_id
-        for one, how in related
-        if how is DirectoryRelation.SEPARATE and one.marker.role is DirectoryRole.PRIMARY
+        directory.node_id
+        for directory, relation in related
+        if relation is DirectoryRelation.SEPARATE and directory.marker.role is DirectoryRole.PRIMARY
     ]
     if separate:
         text = f"has unrelated data of the same name on {format_list(_list_node_names(view, separate))}, which no task uses"
         yield _build_finding(view, volume.name, text, separate, is_suggestion=True)
 
-    obsolete = [one for one in find_obsolete_directories(volume) if not one.is_empty]
+    obsolete = [directory for directory in find_obsolete_directories(volume) if not directory.is_empty]
     if obsolete and not find_prune_obstacle(view, volume):
-        nodes, size_bytes = {one.node_id for one in obsolete}, sum(one.size_bytes for one in obsolete)
+        nodes, size_bytes = (
+            {directory.node_id for directory in obsolete},
+            sum(directory.size_bytes for directory in obsolete),
+        )
         amount = f"{format_size(size_bytes)} of " if size_bytes else ""
         text = f"has {amount}obsolete data on {format_list(_list_node_names(view, nodes))}"
         yield _build_finding(view, volume.name, text, nodes, command="prune", is_suggestion=True)
@@ -196,36 +201,46 @@ def _is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
 
 def _is_wait_explained(view: StoreView, spec: ServiceSpec, task: Task, reported_volumes: Collection[str]) -> bool:
     local = [view.volumes.get_by_name(name) for name in expand_volume_names(spec, task.service_id, task.slot)]
-    is_on_its_way = any(one.move or one.copies.recovery for one in local if one)
-    is_blocked = any(find_volume_problem(view, one) for one in local if one)
-    return is_on_its_way or is_blocked or any(one.id in reported_volumes for one in _list_csi_volumes(view, spec, task))
+    is_in_transit = any(volume.move or volume.copies.recovery for volume in local if volume)
+    is_blocked = any(find_volume_problem(view, volume) for volume in local if volume)
+    return (
+        is_in_transit
+        or is_blocked
+        or any(volume.id in reported_volumes for volume in _list_csi_volumes(view, spec, task))
+    )
 
 
 def _list_csi_volumes(view: StoreView, spec: ServiceSpec, task: Task) -> list[CsiVolume]:
     owner = make_volume_owner(spec, task.slot, task.node_id)
-    return [one for source in find_csi_mounts(spec) if (one := view.volumes.of_drivers.resolve_source(source, owner))]
+    return [
+        volume for source in find_csi_mounts(spec) if (volume := view.volumes.of_drivers.resolve_source(source, owner))
+    ]
 
 
 def _describe_plugin_error(view: StoreView, spec: ServiceSpec, task: Task) -> str:
     """Describe the failure of a CSI plugin that the task needs on its node. Return "" if all required plugins work."""
-    node, needed = view.node(task.node_id), {one.spec.driver for one in _list_csi_volumes(view, spec, task)}
-    silent = [] if node is None else [one for one in node.description.drivers if one.problem and one.name in needed]
+    node, needed = view.node(task.node_id), {volume.spec.driver for volume in _list_csi_volumes(view, spec, task)}
+    silent = (
+        []
+        if node is None
+        else [plugin for plugin in node.description.drivers if plugin.problem and plugin.name in needed]
+    )
     return f"driver {silent[0].name} on {format_node_name(view, task.node_id)}: {silent[0].problem}" if silent else ""
 
 
 def _build_wait_finding(view: StoreView, service: Service, spec: ServiceSpec, task: Task, now: Instant) -> Finding:
     silent = _describe_plugin_error(view, spec, task)
-    why, advice = "; ".join(filter(None, (task.status.error, silent))), ""
+    reason, advice = "; ".join(filter(None, (task.status.error, silent))), ""
     nodes: Iterable[NodeId] = [task.node_id]
     if not task.node_id:
-        ((_, stay),) = group_by_affinity(view, service, spec, [task], {})
-        advice, nodes = ("", ()) if stay is None else (stay.remedy, stay.nodes)
+        ((_, affinity),) = group_by_affinity(view, service, spec, [task], {})
+        advice, nodes = ("", ()) if affinity is None else (affinity.remedy, affinity.nodes)
         if loss := find_volume_loss(view, spec, service.id, task.slot, now):
-            why, advice = loss.text, loss.advice
+            reason, advice = loss.text, loss.advice
     name = service.spec.name
     text = (
         f"{name}.{spec.format_task_suffix(task.slot, format_node_name(view, task.node_id))} is waiting: "
-        f"{truncate_node_text(why)}"
+        f"{truncate_node_text(reason)}"
     )
     may_pass = not (advice or silent) and now - task.created_at < VOLUME_WAIT_GRACE_S
     remedy = f"swarm svc why {quote_for_shell(name)}"

@@ -32,12 +32,12 @@ def find_image_refusal(view: StoreView, spec: ServiceSpec, stacks: Collection[st
     if not isinstance(runtime, ContainerSpec):
         return ""
     name, digest = _normalize_image_name(runtime.image), extract_digest(runtime.image)
-    held = [image for node in view.nodes() for image in node.description.images]
-    if digest and any(image.digest == digest for image in held):
+    images = [image for node in view.nodes() for image in node.description.images]
+    if digest and any(image.digest == digest for image in images):
         return find_local_image_refusal(view, stacks, runtime.image, [name]) or find_local_image_refusal(
             view, stacks, runtime.image, list_offered_image_names(view, digest)
         )
-    if not digest and any(to_familiar_name(image.name) == name for image in held):
+    if not digest and any(to_familiar_name(image.name) == name for image in images):
         return find_local_image_refusal(view, stacks, runtime.image, [name])
     return ""
 
@@ -48,13 +48,13 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     `names` lists the image's names, and `image` is the reference in the spec. One permitted name is enough, because
     only an admin can give an image another name.
     """
-    own = [stack.casefold() for stack in stacks]
-    known = {*list_stacks(view), *own}
-    owners = [find_owner_stack(name, known) for name in names]
-    if any(not owner or _is_within_stacks(owner, own) for owner in owners):
+    own_stacks = [stack.casefold() for stack in stacks]
+    all_stacks = {*list_stacks(view), *own_stacks}
+    owners = [find_owner_stack(name, all_stacks) for name in names]
+    if any(not owner or _is_within_stacks(owner, own_stacks) for owner in owners):
         return ""
     reason = f"belongs to the stack {min(owners)}" if owners else "is not named after a stack"
-    example = f"{own[0]}-app" if own else "app"
+    example = f"{own_stacks[0]}-app" if own_stacks else "app"
     return f"image {image} is a local image that {reason}; use an image from a registry, or one named like {example}"
 
 
@@ -72,8 +72,8 @@ def find_owner_stack(name: str, stacks: Collection[str]) -> str:
 
 def list_stacks(view: StoreView) -> set[str]:
     """Return the names of all stacks in lower case: those that have a deployer, and those that have a service."""
-    people = () if view.cluster is None else view.cluster.people
-    stacks = {stack.casefold() for person in people for stack in person.stacks}
+    users = () if view.cluster is None else view.cluster.people
+    stacks = {stack.casefold() for user in users for stack in user.stacks}
     for service in view.services():
         name, label = service.spec.name.casefold(), service.spec.labels.get(STACK_LABEL, "").casefold()
         # A deployer chooses the label freely, so it only counts if the service's name agrees with it.

@@ -17,12 +17,12 @@ can refer the node to further holders, so a few are enough to tolerate a failure
 
 def find_image_holders(view: StoreView, digest: str) -> list[tuple[Node, bool]]:
     """Return up to `IMAGE_HOLDERS_MAX` nodes that have the image, each with whether it is ready. Ready nodes come first."""
-    found = [
+    holders = [
         (node, node.status.state is NodeState.READY)
         for node in view.nodes()
         if any(image.digest == digest for image in node.description.images)
     ]
-    return sorted(found, key=lambda each: not each[1])[:IMAGE_HOLDERS_MAX]
+    return sorted(holders, key=lambda holder: not holder[1])[:IMAGE_HOLDERS_MAX]
 
 
 def join_with_and(names: Sequence[str]) -> str:

@@ -63,29 +63,31 @@ def normalize_image_reference(image: str) -> str:
 
 def filter_needed_references(view: StoreView, references: Collection[str]) -> set[str]:
     """Return the image references that a stored revision uses, including those of registry images."""
-    runtimes = [revision.spec.task.runtime for it in view.services() for revision in view.revisions_of(it.id)]
-    return {normalize_image_reference(it.image) for it in runtimes if isinstance(it, ContainerSpec)} & {*references}
+    runtimes = [revision.spec.task.runtime for service in view.services() for revision in view.revisions_of(service.id)]
+    return {normalize_image_reference(runtime.image) for runtime in runtimes if isinstance(runtime, ContainerSpec)} & {
+        *references
+    }
 
 
 def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
     """Return the revisions that need each image, by image digest. Services are in order of creation."""
-    found: dict[str, list[ImageConsumer]] = defaultdict(list)
+    consumers: dict[str, list[ImageConsumer]] = defaultdict(list)
     for service in view.services():
         recent = (service.revision, service.previous)
         for revision in view.revisions_of(service.id):
             runtime = revision.spec.task.runtime
             if isinstance(runtime, ContainerSpec) and (digest := extract_digest(runtime.image)):
-                found[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
-    return found
+                consumers[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
+    return consumers
 
 
 def find_image_replicas(view: StoreView) -> dict[str, list[Node]]:
     """Return the nodes that have each image, by image digest."""
-    found: dict[str, list[Node]] = defaultdict(list)
+    replicas: dict[str, list[Node]] = defaultdict(list)
     for node in view.nodes():
         for image in node.description.images:
-            found[image.digest].append(node)
-    return found
+            replicas[image.digest].append(node)
+    return replicas
 
 
 class ImageDeletionGrants:
@@ -114,27 +116,27 @@ class ImageDeletionGrants:
         """
         self._pending_deletions = {copy: until for copy, until in self._pending_deletions.items() if until > now}
         needs, copies = find_image_consumers(view), find_image_replicas(view)
-        found = []
+        deletable = []
         for digest in unused:
             needed = needs.get(digest, ())
-            left = [
+            other_holders = [
                 node for node in copies.get(digest, ()) if node.id != node_id and self._is_replica_counted(digest, node)
             ]
             if not needed or (
                 now >= self._settled_at
-                and len(left) >= IMAGE_REPLICAS_MIN
+                and len(other_holders) >= IMAGE_REPLICAS_MIN
                 and not any(need.is_recent for need in needed)
             ):
-                found.append(digest)
-        return found
+                deletable.append(digest)
+        return deletable
 
     def allow(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
         """Permit the node to delete the deletable images among `unused` within `IMAGE_DELETION_GRANT_TTL_S`, and return them."""
-        found = self.find_deletable(view, node_id, unused, now)
+        digests = self.find_deletable(view, node_id, unused, now)
         self._pending_deletions.update(
-            dict.fromkeys([(digest, node_id) for digest in found], now + IMAGE_DELETION_SETTLE_S)
+            dict.fromkeys([(digest, node_id) for digest in digests], now + IMAGE_DELETION_SETTLE_S)
         )
-        return found
+        return digests
 
     def _is_replica_counted(self, digest: str, node: Node) -> bool:
         return _is_reliable_holder(node) and (digest, node.id) not in self._pending_deletions

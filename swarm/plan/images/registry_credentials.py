@@ -77,7 +77,7 @@ def may_read_registry_login(view: StoreView, node_id: NodeId, host: str) -> bool
     if node is not None and node.role is Role.MANAGER:
         return True
     runtimes = [spec.task.runtime for task in view.tasks_of_node(node_id) if (spec := view.spec_of(task)) is not None]
-    return any(isinstance(it, ContainerSpec) and get_registry_host(it.image) == host for it in runtimes)
+    return any(isinstance(runtime, ContainerSpec) and get_registry_host(runtime.image) == host for runtime in runtimes)
 
 
 def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:
@@ -87,11 +87,11 @@ def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, Regis
     Credentials dated far in the future are included: they were written with a wrong clock, and may be older than they
     appear.
     """
-    found = []
+    logins = []
     for file in view.files.all():
         host = file.labels.get(REGISTRY_HOST_LABEL, "")
         if host and file is find_registry_secret(view, host) and abs(now - file.created_at) >= CREDENTIALS_RENEW_AGE_S:
             login = decode_registry_login(file)
             if login is not None and login.command:
-                found.append((host, login))
-    return found
+                logins.append((host, login))
+    return logins

@@ -38,21 +38,21 @@ def list_cluster_images(view: StoreView) -> list[ClusterImage]:
         for image in node.description.images:
             images.setdefault(image.digest, image)
     needs, nodes = find_image_consumers(view), find_image_replicas(view)
-    found = [
+    cluster_images = [
         ClusterImage(image, tuple(nodes[digest]), tuple(needs.get(digest, ()))) for digest, image in images.items()
     ]
-    return sorted(found, key=lambda one: (one.image.name, one.image.digest))
+    return sorted(cluster_images, key=lambda entry: (entry.image.name, entry.image.digest))
 
 
 def match_images(images: list[ClusterImage], text: str) -> Iterator[ClusterImage]:
     """Yield the images that match a name, such as `app` or `app:2`, or a digest prefix."""
-    wanted = text.removeprefix("sha256:")
-    for one in images:
-        digest = one.image.digest.removeprefix("sha256:")
-        if one.image.name == add_default_tag(text) or (
-            len(wanted) >= DIGEST_PREFIX_LENGTH_MIN and digest.startswith(wanted)
+    prefix = text.removeprefix("sha256:")
+    for entry in images:
+        digest = entry.image.digest.removeprefix("sha256:")
+        if entry.image.name == add_default_tag(text) or (
+            len(prefix) >= DIGEST_PREFIX_LENGTH_MIN and digest.startswith(prefix)
         ):
-            yield one
+            yield entry
 
 
 DIGEST_PREFIX_LENGTH_MIN = 4

@@ -104,7 +104,9 @@ class NetworkDirectory:
         """Discard all state and start reloading it from the store. Sessions must be reset as well."""
         for table in (self._tables, self._entries_by_owner, self._networks_of, self._pending_nodes, self._touched):
             table.clear()
-        services = {use.service_id: None for it in view.networks.all() for use in view.networks.get_consumers(it.name)}
+        services = {
+            use.service_id: None for network in view.networks.all() for use in view.networks.get_consumers(network.name)
+        }
         self._unread, self._unread_tasks = list(services), []
         for network in view.networks.all():
             self._update_attached_nodes(view, network.id)
@@ -155,7 +157,7 @@ class NetworkDirectory:
         breaking the DNS names of other services.
         """
         try:
-            found = build_entries()
+            entries = build_entries()
         except Exception as bug:
             if service_id not in self._failed:
                 self._failed.add(service_id)
@@ -164,7 +166,7 @@ class NetworkDirectory:
         if service_id in self._failed:
             self._failed.remove(service_id)
             self._report_failure(service_id, None)
-        return found
+        return entries
 
     def _set_entries(self, id: EntryOwner, entries: OwnedEntries) -> None:
         before = self._entries_by_owner.get(id, ())
@@ -203,10 +205,10 @@ class NetworkDirectory:
         """
         self._update_attached_nodes(view, network_key)
         self._reload_standalone_containers(view)
-        roll = self._tables.get(network_key)
-        if roll is not None:
+        table = self._tables.get(network_key)
+        if table is not None:
             self._version += 1
-            roll.force_full_resync(self._version)
+            table.force_full_resync(self._version)
             self._touched[network_key] = None
 
     def _reload_standalone_containers(self, view: StoreView) -> None:
@@ -229,28 +231,28 @@ class NetworkDirectory:
         objects.
         """
         self._version += 1
-        roll = self._tables.get(network_key)
-        if roll is None:
-            roll = self._tables[network_key] = _NetworkRecords(self._version, self._version, key=network_key)
-        value = roll.add(value.id, value, self._version)
+        table = self._tables.get(network_key)
+        if table is None:
+            table = self._tables[network_key] = _NetworkRecords(self._version, self._version, key=network_key)
+        value = table.add(value.id, value, self._version)
         # The table's version advances only if the entry is new or has changed.
-        if roll.version == self._version:
+        if table.version == self._version:
             self._touched[network_key] = None
-        if isinstance(value, NetworkPeer) and value.id not in roll.nodes:
-            roll.nodes[value.id] = None
+        if isinstance(value, NetworkPeer) and value.id not in table.nodes:
+            table.nodes[value.id] = None
             self._networks_of.setdefault(value.id, {})[network_key] = None
-        return roll.key, value
+        return table.key, value
 
     def _drop_entry(self, network_key: str, id: str) -> None:
-        roll = self._tables[network_key]
+        table = self._tables[network_key]
         self._version += 1
-        value = roll.drop(id, self._version)
+        value = table.drop(id, self._version)
         if value is None:
             return
         if isinstance(value, NetworkPeer):
-            self._remove_node(roll, network_key, value.id)
+            self._remove_node(table, network_key, value.id)
         self._touched[network_key] = None
-        if roll.is_empty:
+        if table.is_empty:
             del self._tables[network_key]
 
     def _remove_node(self, table: _NetworkRecords, network_key: str, node_id: NodeId) -> None:
@@ -265,17 +267,17 @@ class NetworkDirectory:
     def pop_pending_nodes(self) -> Collection[NodeId]:
         """Return the nodes whose networks have changed since the last call."""
         for key in self._touched:
-            roll = self._tables.get(key)
-            if roll is not None:
-                self._pending_nodes.update(roll.nodes)
+            table = self._tables.get(key)
+            if table is not None:
+                self._pending_nodes.update(table.nodes)
         self._touched.clear()
         due, self._pending_nodes = self._pending_nodes, {}
         return due
 
     def list_member_nodes(self, networks: Collection[str]) -> Collection[NodeId]:
         """Return the nodes that are on any of these networks."""
-        rolls = [self._tables[key] for key in networks if key in self._tables]
-        return rolls[0].nodes if len(rolls) == 1 else {node_id: None for roll in rolls for node_id in roll.nodes}
+        tables = [self._tables[key] for key in networks if key in self._tables]
+        return tables[0].nodes if len(tables) == 1 else {node_id: None for table in tables for node_id in table.nodes}
 
     def get_versions(self, networks: Collection[str]) -> tuple[int, ...]:
         """Return the current versions of these networks. A version changes with every update and is unique across networks."""
@@ -296,29 +298,29 @@ class NetworkDirectory:
         if not networks and not sent_versions:
             return (), ()
         changes = [self._build_delta(view, node_id, key, sent_versions) for key in networks or ()]
-        left = tuple([key for key in sent_versions if networks is None or key not in networks])
-        for key in left:
+        detached = tuple([key for key in sent_versions if networks is None or key not in networks])
+        for key in detached:
             del sent_versions[key]
-        return tuple([change for change in changes if change is not None]), left
+        return tuple([change for change in changes if change is not None]), detached
 
     def _build_delta(
         self, view: StoreView, node_id: NodeId, network_key: str, sent_versions: SentVersions
     ) -> NetworkChange | None:
-        roll, known = self._tables[network_key], sent_versions.get(network_key)
-        if known == roll.version:
+        table, sent_version = self._tables[network_key], sent_versions.get(network_key)
+        if sent_version == table.version:
             return None
         network, node = view.networks.get_by_name(network_key), view.node(node_id)
         if network is None or node is None:
             return None
-        if known is not None and known >= roll.complete_since:
-            sent_versions[network_key] = roll.version
-            return roll.build_delta(known, partial(_build_network_change, network.name))
+        if sent_version is not None and sent_version >= table.complete_since:
+            sent_versions[network_key] = table.version
+            return table.build_delta(sent_version, partial(_build_network_change, network.name))
         # The node is new to the network or too far behind for a delta: send the full state.
-        place = compute_node_network(network, node.number)
-        if place is None:
+        node_network = compute_node_network(network, node.number)
+        if node_network is None:
             return None  # the node will get its number soon
-        sent_versions[network_key] = roll.version
-        return evolve(roll.build_delta(None, partial(_build_network_change, network.name)), place=place)
+        sent_versions[network_key] = table.version
+        return evolve(table.build_delta(None, partial(_build_network_change, network.name)), place=node_network)
 
 
 def get_node_address(node: Node) -> str:
@@ -352,13 +354,19 @@ def _build_standalone_entries(view: StoreView, node: Node) -> OwnedEntries:
     network.
     """
     lines: list[tuple[str, NetworkEndpoint | NetworkPeer]] = []
-    for guest in node.description.guests if node.status.state is not NodeState.DOWN else ():
-        network = view.networks.get_by_name(guest.network)
-        place = None if network is None else compute_node_network(network, node.number)
-        if network is not None and place is not None and _is_in_subnet(guest.address, place.range):
-            address_ipv6 = guest.address_ipv6 if _is_in_subnet(guest.address_ipv6, place.range_ipv6) else ""
+    for container in node.description.guests if node.status.state is not NodeState.DOWN else ():
+        network = view.networks.get_by_name(container.network)
+        node_network = None if network is None else compute_node_network(network, node.number)
+        if network is not None and node_network is not None and _is_in_subnet(container.address, node_network.range):
+            address_ipv6 = (
+                container.address_ipv6 if _is_in_subnet(container.address_ipv6, node_network.range_ipv6) else ""
+            )
             entry = NetworkEndpoint(
-                f"{node.id}/{guest.id}", "", address=guest.address, address_ipv6=address_ipv6, hosts=guest.names
+                f"{node.id}/{container.id}",
+                "",
+                address=container.address,
+                address_ipv6=address_ipv6,
+                hosts=container.names,
             )
             lines.append((network.id, entry))
     return tuple(lines)
@@ -410,7 +418,11 @@ def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
     if spec is None or not spec.task.networks:
         return ()
     node = view.node(task.node_id) if is_placed else None
-    addresses = {one.network.casefold(): one for one in task.status.addresses} if is_discoverable(task, node) else {}
+    addresses = (
+        {address.network.casefold(): address for address in task.status.addresses}
+        if is_discoverable(task, node)
+        else {}
+    )
     lines: list[tuple[str, NetworkEndpoint | NetworkPeer]] = []
     for use in spec.task.networks:
         key = use.name.casefold()
@@ -418,9 +430,9 @@ def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
             lines.append((key, _build_service_endpoint(make_revision_key(task.service_id, task.revision), spec, use)))
         if node is not None:
             lines.append((key, build_network_peer(node)))
-        own = addresses.get(key)
-        if own is not None and own.address:
-            lines.append((key, _build_task_endpoint(task, spec, use, own)))
+        task_address = addresses.get(key)
+        if task_address is not None and task_address.address:
+            lines.append((key, _build_task_endpoint(task, spec, use, task_address)))
     return tuple(lines)
 
 

@@ -213,16 +213,22 @@ class NetworkState:
         # Recompute the backends of each virtual IP whose service was affected.
         for service in touched.keys() & self._virtual.keys():
             entries = self._by_service_name[service].values()
-            tasks = [it.addresses for it in entries if it.address and it.has_service_name(service)]
+            tasks = [
+                endpoint.addresses for endpoint in entries if endpoint.address and endpoint.has_service_name(service)
+            ]
             for family, virtual in enumerate(self._virtual[service]):
-                own = {addresses[family] for addresses in tasks if family < len(addresses)}
-                self._tasks[virtual] = tuple(sorted(own))
+                backends = {addresses[family] for addresses in tasks if family < len(addresses)}
+                self._tasks[virtual] = tuple(sorted(backends))
 
     def _compute_virtual_ips(self, vip_number: int) -> tuple[str, ...]:
         """Return the virtual IPs of the service with this number."""
-        place = self.place
-        ipv6 = (networks_ipv6.get_virtual_address(place.subnet_ipv6, vip_number),) if place.subnet_ipv6 else ()
-        return (get_virtual_address(place.subnet, vip_number), *ipv6)
+        node_network = self.place
+        ipv6 = (
+            (networks_ipv6.get_virtual_address(node_network.subnet_ipv6, vip_number),)
+            if node_network.subnet_ipv6
+            else ()
+        )
+        return (get_virtual_address(node_network.subnet, vip_number), *ipv6)
 
     def _remove_entry(self, id: str) -> str:
         """Remove an entry and return the case-folded name of its service, or "" if there is no such entry."""
@@ -262,15 +268,15 @@ class NetworkState:
 
     def find(self, name: str) -> NameClaims:
         """Return all claims to a name, ignoring case. The result is empty if there is no such name."""
-        wanted = name.casefold()
-        found = self._claims_cache.get(wanted)
-        if found is None and "." not in wanted and wanted not in self._by_service_name and wanted not in self._hosts:
+        key = name.casefold()
+        claims = self._claims_cache.get(key)
+        if claims is None and "." not in key and key not in self._by_service_name and key not in self._hosts:
             return {}  # fast path: each query checks all of the node's networks
-        if found is None:
-            found = self._collect_claims(wanted)
-            if any(found.values()):  # do not cache misses: names such as `db.<slot>` are unbounded
-                self._claims_cache[wanted] = found
-        return found
+        if claims is None:
+            claims = self._collect_claims(key)
+            if any(claims.values()):  # do not cache misses: names such as `db.<slot>` are unbounded
+                self._claims_cache[key] = claims
+        return claims
 
     def _collect_claims(self, name: str) -> NameClaims:
         network = self.place.name.casefold()
@@ -278,12 +284,12 @@ class NetworkState:
         meanings = [(meaning, False) for meaning in self._list_interpretations(name)]
         if short != name:  # a network name may look like a TLD, but no TLD contains an underscore
             meanings += [(meaning, "_" not in network) for meaning in self._list_interpretations(short)]
-        found: dict[NameClaim, dict[str, None]] = {}
+        claims: dict[NameClaim, dict[str, None]] = {}
         for order, (meaning, is_qualified) in enumerate(meanings):
             for entry in meaning.entries:
                 claim = entry.make_claim(meaning.name, order, is_host=meaning.is_host, is_qualified=is_qualified)
-                found.setdefault(claim, {}).update(dict.fromkeys(self._select_addresses(entry, meaning.served)))
-        return {claim: tuple(addresses) for claim, addresses in found.items()}
+                claims.setdefault(claim, {}).update(dict.fromkeys(self._select_addresses(entry, meaning.served)))
+        return {claim: tuple(addresses) for claim, addresses in claims.items()}
 
     def _list_interpretations(self, name: str) -> Iterator[_NameInterpretation]:
         """Yield the possible interpretations of a name, in order of precedence."""
@@ -296,7 +302,11 @@ class NetworkState:
         if last.isdecimal() and service in self._by_service_name:
             yield _NameInterpretation(
                 service,
-                [it for it in self._by_service_name[service].values() if not it.address or str(it.slot) == last],
+                [
+                    entry
+                    for entry in self._by_service_name[service].values()
+                    if not entry.address or str(entry.slot) == last
+                ],
             )
         task = self._entries.get(last)
         if task is not None and task.task_name.casefold() == name:
@@ -351,13 +361,13 @@ class NameTable:
 
     def find(self, network: str, name: str) -> NameClaims:
         """Return all claims to a name on a network. Both names are case-insensitive."""
-        known = self._networks.get(network.casefold())
-        return {} if known is None else known.find(name)
+        state = self._networks.get(network.casefold())
+        return {} if state is None else state.find(name)
 
     def reverse_lookup(self, network: str, address: str) -> str:
         """Return the fully qualified name of the task with this address, or "" if there is none."""
-        known = self._networks.get(network.casefold())
-        return "" if known is None else known.reverse_lookup(address)
+        state = self._networks.get(network.casefold())
+        return "" if state is None else state.reverse_lookup(address)
 
     def lookup(self, network: str, name: str, stack: str = "") -> tuple[str, ...] | None:
         """Resolve a name for a container of `stack` that is attached to this network only. Return None if there is no
@@ -368,8 +378,8 @@ class NameTable:
 
     def guess_stack(self, network: str, address: str) -> str:
         """Return the likely stack of the container with this address on the network, or "" if unknown."""
-        known = self._networks.get(network.casefold())
-        return "" if known is None else known.guess_stack(address)
+        state = self._networks.get(network.casefold())
+        return "" if state is None else state.guess_stack(address)
 
     def all(self) -> Collection[NetworkState]:
         return self._networks.values()
@@ -383,10 +393,10 @@ class NameTable:
         key = change.name.casefold()
         if change.place is not None:
             self._networks[key] = NetworkState(change.place, self._served)
-        known = self._networks.get(key)
-        if known is not None:
-            known.apply_change(change)
-        return known
+        state = self._networks.get(key)
+        if state is not None:
+            state.apply_change(change)
+        return state
 
     def set_served_vips(self, addresses: frozenset[str]) -> None:
         """Set the virtual IPs, across all networks, that this node routes to tasks.
@@ -397,8 +407,8 @@ class NameTable:
         if addresses == self._served:
             return
         self._served = addresses
-        for known in self._networks.values():
-            known.set_served_vips(addresses)
+        for state in self._networks.values():
+            state.set_served_vips(addresses)
 
     def remove_network(self, network: str) -> None:
         """Remove a network that is no longer used by any of this node's tasks."""

@@ -91,8 +91,8 @@ def resolve_dns_name(stack: str, networks: Sequence[NameClaims]) -> NameResoluti
     if not visible:
         return _resolve_fallback(networks)
     # Rule 1: a stack-local alias hides the services of other stacks.
-    own = [claim for claim in visible if stack and claim.stack == stack]
-    is_local = any(claim.is_stack_local for claim in own) and not any(claim.is_service for claim in own)
+    own_claims = [claim for claim in visible if stack and claim.stack == stack]
+    is_local = any(claim.is_stack_local for claim in own_claims) and not any(claim.is_service for claim in own_claims)
     services = {claim for claim in visible if claim.is_service and not is_local}
     # Rule 2: a service shares its name with aliases from the same stack. If there is no such service, rule 3 applies.
     name_stacks = {name_stack for claim in services for name_stack in claim.name_stacks}
@@ -115,14 +115,14 @@ def _resolve_fallback(networks: Sequence[NameClaims]) -> NameResolution | None:
 
 def _group_by_stack(claims: NameClaims, candidates: AbstractSet[NameClaim]) -> AddressesByStack:
     """Return the addresses of the highest-precedence claims in `candidates`, grouped by stack."""
-    present = [claim for claim in claims if claim in candidates]
-    present = [claim for claim in present if not claim.is_standalone] or present
+    matching = [claim for claim in claims if claim in candidates]
+    matching = [claim for claim in matching if not claim.is_standalone] or matching
     best: dict[str, int] = {}
-    found: dict[str, tuple[str, ...]] = {}
-    for claim in sorted(present, key=lambda claim: claim.order):
+    by_stack: dict[str, tuple[str, ...]] = {}
+    for claim in sorted(matching, key=lambda claim: claim.order):
         if best.setdefault(claim.stack, claim.order) == claim.order:
-            found[claim.stack] = tuple(dict.fromkeys((*found.get(claim.stack, ()), *claims[claim])))
-    return found
+            by_stack[claim.stack] = tuple(dict.fromkeys((*by_stack.get(claim.stack, ()), *claims[claim])))
+    return by_stack
 
 
 def select_addresses(stack: str, by_network: Sequence[AddressesByStack]) -> tuple[str, ...] | None:
@@ -134,11 +134,15 @@ def select_addresses(stack: str, by_network: Sequence[AddressesByStack]) -> tupl
     Services in the container's own stack win on any of its networks, even while none of their tasks is running.
     Otherwise all services on the first network that has the name are used. Return None if no network has the name.
     """
-    own = [by_stack[stack] for by_stack in by_network if stack and stack in by_stack]
-    if own:
-        return own[0]
+    own_addresses = [by_stack[stack] for by_stack in by_network if stack and stack in by_stack]
+    if own_addresses:
+        return own_addresses[0]
     first = next(filter(None, by_network), None)
-    return None if first is None else tuple(dict.fromkeys(it for addresses in first.values() for it in addresses))
+    return (
+        None
+        if first is None
+        else tuple(dict.fromkeys(address for addresses in first.values() for address in addresses))
+    )
 
 
 def does_answer_depend_on_client(networks: Iterable[NameClaims]) -> bool:

@@ -117,7 +117,7 @@ def plan_tunnel_changes(
     """Return the changes that the WireGuard devices need. All devices are removed if there is no other node to reach."""
     used = local_keys if remotes and has_mesh_address(local_number) else ()
     names = {get_tunnel_device(key.generation): key for key in used}
-    wanted = {
+    desired = {
         key.public: WireGuardPeer(
             format_endpoint(remote.host, key.generation),
             frozenset(get_tunnel_addresses_for_generation(remote.number, key.generation)),
@@ -128,12 +128,12 @@ def plan_tunnel_changes(
     add: dict[str, dict[str, WireGuardPeer]] = {}
     remove: dict[str, tuple[str, ...]] = {}
     for name, key in names.items():
-        found = _get_device_peers(devices, key)
-        missing = {public: peer for public, peer in wanted.items() if _needs_peer_update(found.get(public), peer)}
+        current = _get_device_peers(devices, key)
+        missing = {public: peer for public, peer in desired.items() if _needs_peer_update(current.get(public), peer)}
         if missing:
             add[name] = missing
-        if gone := tuple([public for public in found if public not in wanted]):
-            remove[name] = gone
+        if stale := tuple([public for public in current if public not in desired]):
+            remove[name] = stale
     return TunnelChanges(
         open=tuple([key for name, key in names.items() if name not in devices or devices[name].public != key.public]),
         ways=frozenset(_build_routes(local_number, used, remotes, devices, now)),
@@ -170,7 +170,7 @@ def _build_routes(
     """Return a route for each remote tunnel address, even before a handshake, because the kernel drops packets from
     addresses that have no route.
     """
-    found: list[TunnelRoute] = []
+    routes: list[TunnelRoute] = []
     for remote in remotes if local_keys else ():
         for remote_key in remote.keys:
             # Send from our newest key that has a handshake with this remote key, or from our oldest if none has.
@@ -180,8 +180,8 @@ def _build_routes(
             for to, source in zip(
                 get_tunnel_addresses_for_generation(remote.number, remote_key.generation), sources, strict=True
             ):
-                found.append(TunnelRoute(to, get_tunnel_device(local_key.generation), source))
-    return found
+                routes.append(TunnelRoute(to, get_tunnel_device(local_key.generation), source))
+    return routes
 
 
 def _has_recent_handshake(
@@ -196,17 +196,17 @@ def find_reachable_addresses(
     local_keys: Sequence[TunnelKeyPair], remotes: Mapping[NodeId, TunnelRemote], devices: WireGuardDevices, now: Instant
 ) -> dict[NodeId, tuple[str, str]]:
     """Return the IPv4 and IPv6 tunnel addresses of each reachable node, for its newest key with a recent handshake."""
-    found: dict[NodeId, tuple[str, str]] = {}
+    addresses: dict[NodeId, tuple[str, str]] = {}
     for id, remote in remotes.items():
         answering = [
             key
             for key in remote.keys
-            if any(_has_recent_handshake(devices, ours, key.public, now) for ours in local_keys)
+            if any(_has_recent_handshake(devices, local_key, key.public, now) for local_key in local_keys)
         ]
         if answering:
             newest = max(answering, key=lambda key: key.generation)
-            found[id] = get_tunnel_addresses_for_generation(remote.number, newest.generation)
-    return found
+            addresses[id] = get_tunnel_addresses_for_generation(remote.number, newest.generation)
+    return addresses
 
 
 def format_endpoint(host: str, generation: int) -> str:
@@ -274,16 +274,18 @@ def track_old_device_activity(
     """
     if len(local_keys) < 2:
         return {}
-    found: dict[str, PeerActivity] = {}
+    activity: dict[str, PeerActivity] = {}
     for public, peer in _get_device_peers(devices, local_keys[0]).items():
-        known = previous.get(public)
+        last_seen = previous.get(public)
         is_quiet = (
-            known is not None
-            and known.handshake_at == peer.handshake_at
-            and 0 <= peer.received - known.received < DATA_PACKET_BYTES_MIN
+            last_seen is not None
+            and last_seen.handshake_at == peer.handshake_at
+            and 0 <= peer.received - last_seen.received < DATA_PACKET_BYTES_MIN
         )
-        found[public] = known if known is not None and is_quiet else PeerActivity(now, peer.handshake_at, peer.received)
-    return found
+        activity[public] = (
+            last_seen if last_seen is not None and is_quiet else PeerActivity(now, peer.handshake_at, peer.received)
+        )
+    return activity
 
 
 def can_retire_old_key(

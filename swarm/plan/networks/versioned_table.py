@@ -118,10 +118,10 @@ class VersionedTable(Generic[L, M]):
 
         Unless the message is cached, `make_message` builds it from the changed values and the IDs of removed entries.
         """
-        found = self._made.get(sent_version)
-        if found is None:
-            found = self._made[sent_version] = make_message(*self._collect_changes(sent_version))
-        return found
+        message = self._made.get(sent_version)
+        if message is None:
+            message = self._made[sent_version] = make_message(*self._collect_changes(sent_version))
+        return message
 
     def _collect_changes(self, sent_version: int | None) -> tuple[list[L], tuple[str, ...]]:
         ids: list[str] = []
@@ -131,5 +131,5 @@ class VersionedTable(Generic[L, M]):
             ids.append(id)
         ids.reverse()
         values = [self.lines[id].value for id in ids]
-        gone = () if sent_version is None else tuple([id for id in ids if self.lines[id].value is None])
-        return [value for value in values if value is not None], gone
+        removed_ids = () if sent_version is None else tuple([id for id in ids if self.lines[id].value is None])
+        return [value for value in values if value is not None], removed_ids

@@ -43,8 +43,8 @@ def allocate_vip_numbers(view: StoreView, service: Service) -> Service:
 
 def list_virtual_addresses(view: StoreView, service: Service) -> tuple[TaskAddress, ...]:
     """Return the service's virtual IP on each network where it has one."""
-    found = [(view.networks.find(key), number) for key, number in service.numbers.items()]
-    return tuple([compute_virtual_address(it, number) for it, number in found if it is not None])
+    allocations = [(view.networks.find(key), number) for key, number in service.numbers.items()]
+    return tuple([compute_virtual_address(network, number) for network, number in allocations if network is not None])
 
 
 def compute_virtual_address(network: Network, number: int) -> TaskAddress:
@@ -64,5 +64,5 @@ def _list_vip_networks(view: StoreView, service: Service) -> list[Network]:
     """Return the networks on which the service should have a virtual IP."""
     if service.spec.endpoint_mode is not EndpointMode.VIP:
         return []
-    found = [view.networks.get_by_name(use.name) for use in service.spec.task.networks]
-    return [network for network in found if network is not None]
+    networks = [view.networks.get_by_name(use.name) for use in service.spec.task.networks]
+    return [network for network in networks if network is not None]

@@ -59,8 +59,8 @@ class CloneDetector:
         """Count a heartbeat on the node's open session."""
         seen = self._heartbeats.get(node_id)
         if seen:
-            for life in seen:
-                seen[life] += 1
+            for incarnation_id in seen:
+                seen[incarnation_id] += 1
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that is down or removed, so that the next incarnation to register is accepted as the node."""

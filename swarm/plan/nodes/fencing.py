@@ -24,10 +24,10 @@ def is_fenced(node: Node) -> bool:
 
 def build_fence_transaction(view: StoreView, node: Node, now: Instant) -> Transaction:
     """Return the transaction that marks a node as fenced and its tasks as ORPHANED."""
-    why = f"node {format_node_name(view, node.id)} was fenced by an operator"
-    status = TaskStatus(TaskState.ORPHANED, at=now, error=why, applied_at=now)
+    reason = f"node {format_node_name(view, node.id)} was fenced by an operator"
+    status = TaskStatus(TaskState.ORPHANED, at=now, error=reason, applied_at=now)
     given_up = [
-        Advance(task.id, status=status, reason=TaskReason(ReasonCode.NODE_DOWN, why))
+        Advance(task.id, status=status, reason=TaskReason(ReasonCode.NODE_DOWN, reason))
         for task in view.tasks_of_node(node.id)
         if task.is_on_node
     ]

@@ -131,8 +131,8 @@ class LivenessTracker:
 
     def get_state(self, node_id: NodeId) -> NodeState | None:
         """Return the node's state, or None if the node is not being watched."""
-        found = self._nodes.get(node_id)
-        return None if found is None else found.state
+        liveness = self._nodes.get(node_id)
+        return None if liveness is None else liveness.state
 
     def watch(self, nodes: Iterable[Node], now: float, wall_time: Instant) -> None:
         """Start tracking the liveness of these nodes. Called with all stored nodes after a leader change, and later
@@ -211,7 +211,7 @@ class LivenessTracker:
 
     def pop_due_transitions(self, now: float) -> list[LivenessTransition]:
         """Apply and return the transitions whose deadlines have passed, in deadline order."""
-        found: list[LivenessTransition] = []
+        transitions: list[LivenessTransition] = []
         while self._queue and self._queue[0][0] <= now:
             queued, node_id = heapq.heappop(self._queue)
             watched = self._nodes.get(node_id)
@@ -223,18 +223,18 @@ class LivenessTracker:
                 self._set_deadline(node_id, watched.deadline)
             elif watched.state is NodeState.DOWN:
                 self._set_deadline(node_id, now + ORPHAN_AFTER_S)
-                found.append(TasksOrphanedTransition(node_id))
+                transitions.append(TasksOrphanedTransition(node_id))
             elif watched.is_sought:
                 watched.state, watched.is_sought = NodeState.DISCONNECTED, False
                 self._set_deadline(
                     node_id, watched.heard + UNKNOWN_NODE_MISSED_HEARTBEATS_MAX * self._leader_discovery_period_s
                 )
-                found.append(NodeDisconnectedTransition(node_id))
+                transitions.append(NodeDisconnectedTransition(node_id))
             else:
                 watched.state = NodeState.DOWN
                 self._set_deadline(node_id, now + ORPHAN_AFTER_S)
-                found.append(NodeDownTransition(node_id, now - watched.heard))
-        return found
+                transitions.append(NodeDownTransition(node_id, now - watched.heard))
+        return transitions
 
     def _compute_initial_grace_s(self, node: Node, wall_time: Instant) -> float:
         if node.status.state is NodeState.DOWN:

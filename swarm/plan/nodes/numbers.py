@@ -29,9 +29,9 @@ class NodeNumberAllocator:
         self.aside = frozenset(quarantined_ids)
         """The IDs of the nodes that are quarantined because they caused the planner to crash."""
         self._given = {node.id: node.number for node in nodes if node.number}
-        taken = set(self._given.values())
-        self._highest = max(taken, default=0)
-        self._free = [NodeNumber(number) for number in range(1, self._highest) if number not in taken]
+        used = set(self._given.values())
+        self._highest = max(used, default=0)
+        self._free = [NodeNumber(number) for number in range(1, self._highest) if number not in used]
         """A heap of the free numbers below the highest one ever assigned."""
         self.waiting: dict[NodeId, None] = {}
         """The nodes that will be numbered as soon as the cluster needs node numbers."""

@@ -43,34 +43,39 @@ def fill_missing_plugin_statuses(new_description: NodeDescription, old_descripti
     """Return `new_description` with missing plugin statuses copied from `old_description`. A status is missing when its
     runtime is not responding.
     """
-    said = {name for _, name in new_description.plugins} | {name for name, _ in new_description.lacks}
+    reported = {name for _, name in new_description.plugins} | {name for name, _ in new_description.lacks}
     return evolve(
         new_description,
         plugins=tuple(
             sorted(
                 {
                     *new_description.plugins,
-                    *((kind, name) for kind, name in old_description.plugins if name not in said),
+                    *((kind, name) for kind, name in old_description.plugins if name not in reported),
                 }
             )
         ),
         lacks=tuple(
-            sorted({*new_description.lacks, *((name, why) for name, why in old_description.lacks if name not in said)})
+            sorted(
+                {
+                    *new_description.lacks,
+                    *((name, reason) for name, reason in old_description.lacks if name not in reported),
+                }
+            )
         ),
     )
 
 
 def get_missing_plugin_reason(description: NodeDescription, plugin: tuple[str, str]) -> str:
     """Return why the node lacks this plugin, or an empty string if it has the plugin or gives no reason."""
-    return next((why for name, why in description.lacks if name == plugin[1]), "")
+    return next((reason for name, reason in description.lacks if name == plugin[1]), "")
 
 
 def iter_missing_features(description: NodeDescription) -> Iterator[tuple[str, str]]:
     """Yield (features, reason) pairs that describe what the node cannot offer to tasks, and why. One reason may cover
     several features.
     """
-    whats: dict[str, list[str]] = {}
+    features_by_reason: dict[str, list[str]] = {}
     for plugin, words in _PLUGIN_DESCRIPTIONS.items():
-        if why := get_missing_plugin_reason(description, plugin):
-            whats.setdefault(why, []).append(words)
-    yield from ((" or ".join(words), why) for why, words in whats.items())
+        if reason := get_missing_plugin_reason(description, plugin):
+            features_by_reason.setdefault(reason, []).append(words)
+    yield from ((" or ".join(words), reason) for reason, words in features_by_reason.items())

@@ -46,9 +46,9 @@ def may_join_raft(node: Node | None) -> bool:
 def plan_role_steps(nodes: Collection[Node], members: Collection[RaftMemberSummary]) -> Iterator[RoleStep]:
     """Yield the next step for each node or Raft member whose role differs from the desired one."""
     yield from plan_node_role_steps(nodes, members)
-    known = {node.id for node in nodes}
+    node_ids = {node.id for node in nodes}
     for member in members:
-        if member.node_id not in known:
+        if member.node_id not in node_ids:
             yield RemoveRaftMemberStep(member, "the node is no longer in the cluster")
 
 

@@ -114,7 +114,7 @@ def _complete_rotation(cluster: Cluster, rotation: RootRotation) -> Transaction:
         tokens=rotation.tokens,
         limited_tokens=(),
         # Like a join token, an invitation names the root that is being dropped.
-        people=tuple([require_invitation(one, one.token_until) if one.token else one for one in cluster.people]),
+        people=tuple([require_invitation(user, user.token_until) if user.token else user for user in cluster.people]),
         rotation=None,
         signers=rotation.signers,
     )

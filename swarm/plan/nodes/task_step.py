@@ -104,7 +104,7 @@ def mark_started(
     """Return the RUNNING status, recording how to identify and reach the workload. `note` is a message for the user."""
     running = advance_status(status, TaskState.RUNNING, now)
     message = f"{running.message}: {note}" if note else running.message
-    known = evolve(
+    updated = evolve(
         running,
         pid=pid,
         handle=handle,
@@ -115,7 +115,7 @@ def mark_started(
         hostname=hostname,
         image_volumes=image_volumes,
     )
-    return _set_timestamp_if_changed(status, known, now)
+    return _set_timestamp_if_changed(status, updated, now)
 
 
 def mark_exited(status: TaskStatus, code: int | None, detail: str, now: Instant) -> TaskStatus:
@@ -124,8 +124,8 @@ def mark_exited(status: TaskStatus, code: int | None, detail: str, now: Instant)
     """
     if code == 0:
         return evolve(advance_status(status, TaskState.COMPLETE, now), error=detail, exit_code=0, pid=0)
-    said = "exited with an unknown exit code" if code is None else f"exited with code {code}"
-    error = f"{said}: {detail}" if detail else said
+    summary = "exited with an unknown exit code" if code is None else f"exited with code {code}"
+    error = f"{summary}: {detail}" if detail else summary
     return _set_timestamp_if_changed(status, evolve(_make_failure_status(status, error), exit_code=code, pid=0), now)
 
 

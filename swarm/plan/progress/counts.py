@@ -40,19 +40,19 @@ def count_service_tasks(view: StoreView, service: Service) -> ServiceCounts:
         # The second pass is needed only if the service has fewer running tasks than desired.
         return ServiceCounts(running, mode.replicas, _count_finished_slots(tasks) if running < mode.replicas else 0)
     if isinstance(mode, Global):
-        wanted = sum(1 for task in tasks if task.desired <= TaskState.RUNNING)
-        return ServiceCounts(_count_running_tasks(view, tasks), wanted, _count_finished_slots(tasks))
-    present = [task for task in tasks if task.job_iteration == service.job_iteration]
-    completed = sum(1 for task in present if task.status.state is TaskState.COMPLETE)
+        desired = sum(1 for task in tasks if task.desired <= TaskState.RUNNING)
+        return ServiceCounts(_count_running_tasks(view, tasks), desired, _count_finished_slots(tasks))
+    run_tasks = [task for task in tasks if task.job_iteration == service.job_iteration]
+    completed = sum(1 for task in run_tasks if task.status.state is TaskState.COMPLETE)
     if service.job_iteration not in service.active_iterations:
-        wanted = 0
+        desired = 0
     elif isinstance(mode, ReplicatedJob):
-        wanted = min(mode.max_concurrent, max(0, mode.total_completions - completed))
+        desired = min(mode.max_concurrent, max(0, mode.total_completions - completed))
     else:
-        unfinished = [task for task in present if task.is_live and task.status.state < TaskState.COMPLETE]
+        unfinished = [task for task in run_tasks if task.is_live and task.status.state < TaskState.COMPLETE]
         left_out = set(evaluate_run(view, service).left_out) if unfinished else ()
-        wanted = sum(task.node_id not in left_out for task in unfinished)
-    return ServiceCounts(_count_running_tasks(view, present), wanted, completed)
+        desired = sum(task.node_id not in left_out for task in unfinished)
+    return ServiceCounts(_count_running_tasks(view, run_tasks), desired, completed)
 
 
 def is_failing_repeatedly(view: StoreView, service: Service, now: Instant) -> bool:

@@ -28,10 +28,10 @@ def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN
-    held = [task for task in view.tasks_of_node(node_id) if task.is_on_node]
+    remaining = [task for task in view.tasks_of_node(node_id) if task.is_on_node]
     if state is NodeState.DOWN:
-        left = [task for task in held if task.is_live]
-        if held and not left:
+        live = [task for task in remaining if task.is_live]
+        if remaining and not live:
             return DrainProgress(
                 node_id,
                 0,
@@ -39,31 +39,33 @@ def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
                 blocked=(_DEFERRED_STOP_MESSAGE,),
                 left_behind=list_drain_warnings(view, node_id),
             )
-        held = left
+        remaining = live
     waits = Counter(
         _describe_unplaced_replacement(view, task) or task.reason.text
-        for task in held
+        for task in remaining
         if task.reason is not None and task.reason.code is ReasonCode.WAITING
     )
     texts = [f"{count} {text}" if _UNSCHEDULABLE_REPLACEMENT_MESSAGE in text else text for text, count in waits.items()]
-    migrations = [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not held)
-    texts += migrations or (_describe_failed_moves(view, node_id) if held else [])
-    if not held and not migrations:
+    migrations = (
+        [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not remaining)
+    )
+    texts += migrations or (_describe_failed_moves(view, node_id) if remaining else [])
+    if not remaining and not migrations:
         return DrainProgress(node_id, 0, converged=True, left_behind=list_drain_warnings(view, node_id))
     if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
         texts.insert(0, "the node is not responding")
-    return DrainProgress(node_id, len(held), False, tuple(texts)[:BLOCKED_REASONS_MAX], len(migrations))
+    return DrainProgress(node_id, len(remaining), False, tuple(texts)[:BLOCKED_REASONS_MAX], len(migrations))
 
 
 def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[str]:
     """Return a line for each volume that is migrating off the node. `is_idle` means that the node has no tasks."""
     moves = [(volume.name, volume.move) for volume in view.volumes.all() if volume.move is not None]
-    found = [
+    descriptions = [
         f"volume {name} is moving to {format_node_name(view, move.target)}" + (f" ({move.error})" if move.error else "")
         for name, move in moves
         if move.source == node.id
     ]
-    if is_idle and not found:
+    if is_idle and not descriptions:
         # The client starts to watch before the planner has reacted to the drain. Without this, a node that has only idle
         # volumes would count as drained in that window.
         pending = [volume for move in find_drain_moves(view) for volume in move.volumes if volume.nodes == [node.id]]
@@ -72,7 +74,7 @@ def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[
             + (f" (last attempt: {volume.move_failure.error})" if volume.move_failure else "")
             for volume in pending
         ]
-    return found
+    return descriptions
 
 
 def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:

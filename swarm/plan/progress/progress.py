@@ -68,8 +68,8 @@ def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instan
     """
     # A waiting service needs the progress of its dependencies. Users control the depth of that chain, so use an
     # explicit stack instead of recursion.
-    known: ProgressingServices = {}
-    stack = [_examine_service(view, service_id, now, known)]
+    progress_cache: ProgressingServices = {}
+    stack = [_examine_service(view, service_id, now, progress_cache)]
     while True:
         try:
             dependency = next(stack[-1])
@@ -78,11 +78,11 @@ def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instan
             stack.pop()
             if not stack:
                 return finished
-            known[finished.service_id] = not (finished.converged or finished.failed or finished.hopeless)
+            progress_cache[finished.service_id] = not (finished.converged or finished.failed or finished.hopeless)
             continue
         if dependency is not None:
-            stack.append(_examine_service(view, dependency, now, known))
-        if dependency is None or len(known) % SERVICES_PER_SLICE == 0:
+            stack.append(_examine_service(view, dependency, now, progress_cache))
+        if dependency is None or len(progress_cache) % SERVICES_PER_SLICE == 0:
             yield
 
 
@@ -163,14 +163,14 @@ def list_tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[
 
 
 def _build_removal_progress(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:
-    left = [task for task in tasks if not task.status.state.is_terminal]
-    text = f"{pluralize(len(left), 'task')} stopping" if left else "all tasks have stopped"
-    counts = sorted(Counter(task.node_id for task in left).items())
+    stopping = [task for task in tasks if not task.status.state.is_terminal]
+    text = f"{pluralize(len(stopping), 'task')} stopping" if stopping else "all tasks have stopped"
+    counts = sorted(Counter(task.node_id for task in stopping).items())
     waits = tuple(f"{count} on {absence}" for id, count in counts if (absence := _describe_unreachable_node(view, id)))
     if not tasks:
         return ServiceProgress(service_id, "", 0, 0, converged=True, removed=True, text="removed")
     return ServiceProgress(
-        service_id, "", 0, 0, False, text=text, blocked=waits[:BLOCKED_REASONS_MAX], stopping=len(left)
+        service_id, "", 0, 0, False, text=text, blocked=waits[:BLOCKED_REASONS_MAX], stopping=len(stopping)
     )
 
 

@@ -68,14 +68,14 @@ def count_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts
         yield from _count_global_service_slots(ctx, tasks, counts)
         return
     for number, in_slot in groupby(tasks, _get_slot_number):
-        found = tuple(in_slot)
-        if len(found) == 1 and _is_running_up_to_date(ctx, found[0]):
+        slot_tasks = tuple(in_slot)
+        if len(slot_tasks) == 1 and _is_running_up_to_date(ctx, slot_tasks[0]):
             counts.served += 1  # the common case
-            counts.began_max = max(counts.began_max, _get_start_time(found[0]))
+            counts.began_max = max(counts.began_max, _get_start_time(slot_tasks[0]))
         else:
-            _count_slot(ctx, build_slot(ctx.service.id, str(number), found), counts)
+            _count_slot(ctx, build_slot(ctx.service.id, str(number), slot_tasks), counts)
             if isinstance(mode, Replicated):
-                counts.notable += found
+                counts.notable += slot_tasks
         yield
 
 
@@ -85,12 +85,12 @@ def _count_global_service_slots(ctx: ServiceContext, tasks: Collection[Task], co
         on_nodes.setdefault(get_slot_id(task), []).append(task)
     for node in tuple(ctx.view.nodes()):
         slot = build_slot(ctx.service.id, NODE_KEY_PREFIX + node.id, on_nodes.get(NODE_KEY_PREFIX + node.id, ()))
-        standing = get_node_eligibility(ctx, node)
+        eligibility = get_node_eligibility(ctx, node)
         is_over = ctx.is_job and get_slot_progress(slot) in (SlotProgress.DONE, SlotProgress.FAILED)
-        if standing is NodeEligibility.OPEN or is_over:
+        if eligibility is NodeEligibility.OPEN or is_over:
             counts.desired += 1
             _count_slot(ctx, slot, counts)
-        elif not ctx.is_job and standing in (NodeEligibility.DRAINED, NodeEligibility.UNSUITABLE):
+        elif not ctx.is_job and eligibility in (NodeEligibility.DRAINED, NodeEligibility.UNSUITABLE):
             counts.surplus += len(slot.live)
         yield
 

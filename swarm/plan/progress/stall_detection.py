@@ -117,6 +117,6 @@ def _find_crash_loop_task(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | 
 
 def _has_stayed_up(ctx: ServiceContext, task: Task) -> bool:
     runs = task.status.state is TaskState.RUNNING
-    began = task.status.running_at or (get_end_time(task) if runs else NEVER)
-    lasted_s = (ctx.now if runs else get_end_time(task)) - began
-    return bool(began) and lasted_s >= max(STABLE_UPTIME_S, ctx.update_config.monitor_s)
+    started_at = task.status.running_at or (get_end_time(task) if runs else NEVER)
+    lasted_s = (ctx.now if runs else get_end_time(task)) - started_at
+    return bool(started_at) and lasted_s >= max(STABLE_UPTIME_S, ctx.update_config.monitor_s)

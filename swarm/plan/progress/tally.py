@@ -70,7 +70,7 @@ class TaskTally:
         The generator yields between services, after about every `OBJECTS_PER_SLICE` objects. The view may change while
         the generator is suspended.
         """
-        left = OBJECTS_PER_SLICE
+        budget = OBJECTS_PER_SLICE
         self._down = {node.id for node in view.nodes() if node.status.state is NodeState.DOWN}
         for id in dict.fromkeys((*(service.id for service in view.services()), *view.list_services_with_tasks())):
             self._counted[id] = view.version
@@ -79,9 +79,9 @@ class TaskTally:
             for task in tasks:
                 self._adjust_counts(task, 1)
             self._drop_removed_service_if_empty(id)
-            left -= 1 + len(tasks)
-            if left <= 0:
-                left = OBJECTS_PER_SLICE
+            budget -= 1 + len(tasks)
+            if budget <= 0:
+                budget = OBJECTS_PER_SLICE
                 yield
         self._built_at = view.version
 
@@ -107,11 +107,11 @@ class TaskTally:
 
     def count_lost_tasks(self, view: StoreView) -> Counter[ServiceId]:
         """Count, per service, the tasks that only appear to be running because their node is down."""
-        found: Counter[ServiceId] = Counter()
+        counts: Counter[ServiceId] = Counter()
         for node_id in self._down:
             for task in view.tasks_of_node(node_id):
-                found[task.service_id] += task.status.state is RUNNING and task.is_live
-        return found
+                counts[task.service_id] += task.status.state is RUNNING and task.is_live
+        return counts
 
     def _update_service(self, id: ServiceId, service: Service | None) -> None:
         """Record a service's name, replica count and update state. `service` is None if it was removed."""

@@ -125,10 +125,10 @@ class MeshDirectory:
 
     def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | None) -> None:
         """Replace the entry of a service or task, or remove it if `entry` is None."""
-        known = self._table.lines.get(id)
+        existing = self._table.lines.get(id)
         if entry is None and id not in self._consumers:
             return
-        if entry is not None and known is not None and known.value == entry:
+        if entry is not None and existing is not None and existing.value == entry:
             return
         if id in self._consumers:
             self._consumers.remove(id)
@@ -148,8 +148,8 @@ class MeshDirectory:
     def _set_peer(self, node: Node | None) -> None:
         if node is None:
             return
-        known, line = self._table.lines.get(node.id), _build_peer(node)
-        if known is None or known.value != line:
+        existing, line = self._table.lines.get(node.id), _build_peer(node)
+        if existing is None or existing.value != line:
             self._drop_peer(node.id)
             self._peers.add(node.id)
             self._table.add(node.id, line, self._table.version + 1)
@@ -171,14 +171,15 @@ class MeshDirectory:
 
         `sent_version` is None if the node has received nothing yet. The message is None if the node is up to date.
         """
-        roll = self._table
-        if sent_version == roll.version:
-            return None, roll.version
+        table = self._table
+        if sent_version == table.version:
+            return None, table.version
         # A node that is too far behind for a delta gets the full state.
-        known = sent_version if sent_version is not None and sent_version >= roll.complete_since else None
-        return roll.build_delta(
-            known, lambda lines, gone: _build_mesh_change(lines, gone, self._port, is_full=known is None)
-        ), roll.version
+        base_version = sent_version if sent_version is not None and sent_version >= table.complete_since else None
+        return table.build_delta(
+            base_version,
+            lambda lines, removed_ids: _build_mesh_change(lines, removed_ids, self._port, is_full=base_version is None),
+        ), table.version
 
 
 def _build_mesh_change(

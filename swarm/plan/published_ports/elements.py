@@ -78,15 +78,15 @@ def list_local_destinations(
     same_host_nodes: AbstractSet[NodeNumber] = frozenset(),
 ) -> list[str]:
     """Return the `address . port` pairs on which this host's tasks serve the published port."""
-    own = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
-    places = [
-        f"{backend.address or own} . {way.target}"
+    local_address = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
+    destinations = [
+        f"{backend.address or local_address} . {mapping.target}"
         for backend in backends
-        if (backend.node == local_number or backend.node in same_host_nodes) and (backend.address or own)
-        for way in backend.ways
-        if way.key == port
+        if (backend.node == local_number or backend.node in same_host_nodes) and (backend.address or local_address)
+        for mapping in backend.ways
+        if mapping.key == port
     ]
-    return list(dict.fromkeys(places))  # processes that share a port are a single destination
+    return list(dict.fromkeys(destinations))  # processes that share a port are a single destination
 
 
 def build_port_elements(
@@ -101,7 +101,7 @@ def build_port_elements(
     """
     protocol, number = port
     key = f"{protocol.value} . {number}"
-    own = list_local_destinations(local_number, port, backends, same_host_nodes)
+    local = list_local_destinations(local_number, port, backends, same_host_nodes)
     others = [
         f"{get_mesh_address(backend.node, local_number)} . {number}"
         for backend in backends
@@ -111,12 +111,12 @@ def build_port_elements(
         and has_mesh_address(local_number)
     ]
     # Local tasks come first, so that the `HERE` map can select among them using the same `TASKS` elements.
-    destinations = own + others
+    destinations = local + others
     content = {(NftMap.PORTS, key): build_pick_verdict(PICK_CHAIN_PREFIX, len(destinations))}
-    if own:
-        content[(NftMap.HERE, key)] = build_pick_verdict(PICK_CHAIN_PREFIX, len(own))
-    for index, place in enumerate(destinations):
-        content[(NftMap.TASKS, f"{key} . {BACKEND_MARK_BASE + index:#x}")] = place
+    if local:
+        content[(NftMap.HERE, key)] = build_pick_verdict(PICK_CHAIN_PREFIX, len(local))
+    for index, destination in enumerate(destinations):
+        content[(NftMap.TASKS, f"{key} . {BACKEND_MARK_BASE + index:#x}")] = destination
     return content
 
 
@@ -131,22 +131,22 @@ def diff_elements(
     """Return the nftables map elements to delete, and the elements to add afterward. An element whose value changes is
     both deleted and added.
     """
-    gone = {element: value for element, value in old_content.items() if new_content.get(element) != value}
-    come = {element: value for element, value in new_content.items() if old_content.get(element) != value}
-    return _split_task_elements(gone), _split_task_elements(come)
+    removed = {element: value for element, value in old_content.items() if new_content.get(element) != value}
+    added = {element: value for element, value in new_content.items() if old_content.get(element) != value}
+    return _split_task_elements(removed), _split_task_elements(added)
 
 
 def _split_task_elements(content: NftMapContent) -> dict[NftElement, str]:
     """Split each `TASKS` element into an address element and a port element, because `nft` before 1.0 cannot map one
     key to both an address and a port.
     """
-    found: dict[NftElement, str] = {}
+    elements: dict[NftElement, str] = {}
     for (name, key), value in content.items():
         if name is NftMap.TASKS:
-            found[NftMap.ADDRESSES, key], found[NftMap.TARGETS, key] = value.split(" . ")
+            elements[NftMap.ADDRESSES, key], elements[NftMap.TARGETS, key] = value.split(" . ")
         else:
-            found[name, key] = value
-    return found
+            elements[name, key] = value
+    return elements
 
 
 def build_nft_transaction(
@@ -207,8 +207,11 @@ def build_table_commands(family: NftFamily, table: str, maps: Sequence[str], cha
     Each of `maps` is a declaration such as `map vips { type ipv4_addr : verdict; }`. The maps are added twice, because
     `nft` 0.9.3 loses the maps of a table that is replaced in the same script.
     """
-    again = [f"add {kind} {family} {table} {rest}\n" for kind, _, rest in (each.partition(" ") for each in maps)]
-    inner = "".join(f"  {each}\n" for each in maps)
+    again = [
+        f"add {kind} {family} {table} {rest}\n"
+        for kind, _, rest in (declaration.partition(" ") for declaration in maps)
+    ]
+    inner = "".join(f"  {declaration}\n" for declaration in maps)
     return f"table {family} {table} {{\n{inner}{chains}}}\n{''.join(again)}"
 
 
@@ -219,7 +222,7 @@ def has_no_backends(content: NftMapContent) -> bool:
 
 def merge_elements(content: Mapping[str, NftMapContent], owners: Iterable[str]) -> dict[NftElement, str]:
     """Merge the nftables elements that `content` holds for each of the keys in `owners` into one dictionary."""
-    found: dict[NftElement, str] = {}
+    merged: dict[NftElement, str] = {}
     for owner in owners:
-        found.update(content.get(owner, {}))
-    return found
+        merged.update(content.get(owner, {}))
+    return merged

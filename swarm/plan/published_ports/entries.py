@@ -110,13 +110,13 @@ class MeshTable:
         service's own tasks bind on the node are excluded.
         """
         if self._to_reserve is None:
-            own = {
-                (way.protocol, way.target)
+            local_ports = {
+                (mapping.protocol, mapping.target)
                 for line in self._entries.values()
                 if isinstance(line, PortPublisher) and line.listens_on_node
-                for way in line.ways
+                for mapping in line.ways
             }
-            self._to_reserve = frozenset(self._by_port.keys() - own)
+            self._to_reserve = frozenset(self._by_port.keys() - local_ports)
         return self._to_reserve
 
     def list_backends(self, port: PortKey) -> list[Backend]:
@@ -128,12 +128,12 @@ class MeshTable:
         """
         lines = self._by_port.get(port, {})
         holders = {id for id, line in lines.items() if isinstance(line, PortPublisher)}
-        found = [
+        backends = [
             line
             for _, line in sorted(lines.items())
             if isinstance(line, Backend) and (not holders or line.service in holders)
         ]
-        return [backend for backend in found if backend.node not in self._away] or found
+        return [backend for backend in backends if backend.node not in self._away] or backends
 
     def get_node_number(self, node_id: NodeId) -> NodeNumber:
         """Return the node's number, or 0 if it does not have one yet."""
@@ -169,20 +169,20 @@ class MeshTable:
         for line in lines:
             touched.update(self._remove_entry(line.id))
             self._entries[line.id] = line
-            for way in line.ways:
-                touched.add(way.key)
-                self._by_port.setdefault(way.key, {})[line.id] = line
+            for mapping in line.ways:
+                touched.add(mapping.key)
+                self._by_port.setdefault(mapping.key, {})[line.id] = line
         if change.is_full or change.publishers or len(self._by_port) != count:
             self._to_reserve = None
         return touched
 
     def _find_node_ports(self, node: NodeNumber) -> set[PortKey]:
         lines = [line for line in self._entries.values() if isinstance(line, Backend) and line.node == node]
-        return {way.key for line in lines for way in line.ways}
+        return {mapping.key for line in lines for mapping in line.ways}
 
     def _remove_entry(self, id: str) -> list[PortKey]:
         line = self._entries.pop(id, None)
-        keys = [] if line is None else [way.key for way in line.ways]
+        keys = [] if line is None else [mapping.key for mapping in line.ways]
         for key in keys:
             lines = self._by_port.get(key, {})
             lines.pop(id, None)

@@ -72,19 +72,19 @@ def plan_iptables_changes(
     ]
     desired = list(dict.fromkeys(desired))  # a chain may be used for arriving and for passing packets
     # Separate our rules from those of other programs, and record the current position of each of ours.
-    present: list[tuple[str, int, str]] = []
+    current: list[tuple[str, int, str]] = []
     others: dict[str, list[_IptablesRule]] = {}
     for name, rules in chains.rules.items():
         others[name] = []
         for rule in rules:
             if rule.target == "ACCEPT" and own_rule_pattern.fullmatch(rule.condition[1:]):
-                present.append((name, sum(map(chains.can_deny, others[name])), rule.condition))
+                current.append((name, sum(map(chains.can_deny, others[name])), rule.condition))
             else:
                 others[name].append(rule)
-    if sorted(present) == sorted(desired):
+    if sorted(current) == sorted(desired):
         return []
     # Delete all of our rules first, so that the insert positions depend only on the other programs' rules.
-    lines = [f"-D {name}{condition} -j ACCEPT" for name, _, condition in present]
+    lines = [f"-D {name}{condition} -j ACCEPT" for name, _, condition in current]
     for name, weight, condition in reversed(desired):
         deny_positions = [index for index, rule in enumerate(others[name], 1) if chains.can_deny(rule)]
         index = deny_positions[weight - 1] if weight else 0
@@ -99,13 +99,13 @@ class _FilterChains:
 
     def __init__(self, iptables_save_output: str) -> None:
         lines = iptables_save_output.partition("*filter\n")[2].partition("COMMIT")[0].splitlines()
-        self._policies = {found[1]: found[2] for line in lines if (found := _POLICY_PATTERN.fullmatch(line))}
+        self._policies = {match[1]: match[2] for line in lines if (match := _POLICY_PATTERN.fullmatch(line))}
         self.rules: dict[str, list[_IptablesRule]] = {name: [] for name in self._policies}
         for line in lines:
-            found = _RULE_PATTERN.fullmatch(_COMMENT_PATTERN.sub("", line))
-            if found is not None and found[1] in self.rules:
-                name, condition, how, target = found.groups()
-                self.rules[name].append(_IptablesRule(condition, target or "", how == "g"))
+            match = _RULE_PATTERN.fullmatch(_COMMENT_PATTERN.sub("", line))
+            if match is not None and match[1] in self.rules:
+                name, condition, jump, target = match.groups()
+                self.rules[name].append(_IptablesRule(condition, target or "", jump == "g"))
         self._conditional_targets = {
             rule.target for rules in self.rules.values() for rule in rules if not rule.is_catch_all
         }
@@ -150,7 +150,9 @@ class _FilterChains:
 
     def _denies_unconditionally(self, rule: _IptablesRule) -> bool:
         """Return True if the rule's target denies every packet without inspecting it."""
-        deciding = [each for each in self.rules.get(rule.target, ()) if each.target not in _NON_TERMINATING_TARGETS]
+        deciding = [
+            nested for nested in self.rules.get(rule.target, ()) if nested.target not in _NON_TERMINATING_TARGETS
+        ]
         if deciding:
             return deciding[0].is_catch_all and self._denies_unconditionally(deciding[0])
         return rule.target in _DENY_TARGETS
@@ -159,6 +161,6 @@ class _FilterChains:
         """Return True if this rule can cause any packet to be dropped or rejected."""
         if rule.target in self.rules:
             return rule.is_left or any(
-                each.target != "RETURN" and self.can_deny(each) for each in self.rules[rule.target]
+                nested.target != "RETURN" and self.can_deny(nested) for nested in self.rules[rule.target]
             )
         return rule.target != "ACCEPT" and rule.target not in _NON_TERMINATING_TARGETS

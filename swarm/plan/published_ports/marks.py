@@ -50,10 +50,10 @@ def plan_docker_table_changes(listing: str, *, is_wanted: bool) -> str:
     """
     lines = []
     for chain, rules in _FORWARD_CHAIN_PATTERN.findall(listing):
-        ours = _OWN_RULE_PATTERN.findall(rules)
-        if is_wanted and not ours:
+        handles = _OWN_RULE_PATTERN.findall(rules)
+        if is_wanted and not handles:
             match = f"meta mark and {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x}"
             lines.append(f'insert rule ip {DOCKER_TABLE} {chain} {match} accept comment "{_RULE_COMMENT}"\n')
         elif not is_wanted:
-            lines += [f"delete rule ip {DOCKER_TABLE} {chain} handle {handle}\n" for handle in ours]
+            lines += [f"delete rule ip {DOCKER_TABLE} {chain} handle {handle}\n" for handle in handles]
     return "".join(lines)

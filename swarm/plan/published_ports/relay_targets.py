@@ -20,10 +20,10 @@ def compute_relay_targets(
     by_address = {
         get_mesh_address(number, local_number): host for number, host in hosts.items() if has_mesh_address(number)
     }
-    found: dict[tuple[str, int], set[str]] = {}
+    targets_by_port: dict[tuple[str, int], set[str]] = {}
     for (name, key), value in content.items():
         host = by_address.get(value.partition(" . ")[0]) if name is NftMap.TASKS else None
         if host is not None:
             protocol, port, _ = key.split(" . ")
-            found.setdefault((protocol, int(port)), set()).add(f"{host}:{port}")
-    return {place: sorted(targets) for place, targets in found.items()}
+            targets_by_port.setdefault((protocol, int(port)), set()).add(f"{host}:{port}")
+    return {key: sorted(targets) for key, targets in targets_by_port.items()}

@@ -58,9 +58,11 @@ def build_peer_elements(local_number: NodeNumber, hosts: Mapping[NodeNumber, str
     others = {
         number: host for number, host in hosts.items() if host != hosts.get(local_number) and has_mesh_address(number)
     }
-    here = {local_number, *(number for number in hosts if number not in others and has_mesh_address(number))}
+    local_numbers = {local_number, *(number for number in hosts if number not in others and has_mesh_address(number))}
     content = {
-        (NftMap.GATEWAYS, get_mesh_address(own, it)): f"{get_reply_mark(it):#x}" for it in others for own in here
+        (NftMap.GATEWAYS, get_mesh_address(local, peer)): f"{get_reply_mark(peer):#x}"
+        for peer in others
+        for local in local_numbers
     }
     hairpin_hosts = {number: host for number, host in others.items() if ":" not in host}
     content.update(

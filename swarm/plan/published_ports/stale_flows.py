@@ -53,13 +53,13 @@ def find_stale_flow_targets(
     is listening, and persists for as long as it keeps sending. Such flows are deleted too, unless a local task listens
     on that same port; in that case they are deleted when the task goes away.
     """
-    gone = _list_destinations(old_content, PortProtocol.UDP) - _list_destinations(new_content, PortProtocol.UDP)
-    targets = {FlowTarget(address, int(port)) for address, port in gone}
+    removed = _list_destinations(old_content, PortProtocol.UDP) - _list_destinations(new_content, PortProtocol.UDP)
+    targets = {FlowTarget(address, int(port)) for address, port in removed}
     closed = _list_destinations(old_content, PortProtocol.TCP) - _list_destinations(new_content, PortProtocol.TCP)
     targets |= {FlowTarget(address, is_unanswered=True) for address, _ in closed}
-    own = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
+    local_address = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
     listening, still_listening = (
-        {port for address, port in _list_destinations(content, PortProtocol.UDP) if address == own}
+        {port for address, port in _list_destinations(content, PortProtocol.UDP) if address == local_address}
         for content in (old_content, new_content)
     )
     without_listener = _list_udp_ports(new_content) - still_listening

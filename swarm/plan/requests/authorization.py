@@ -32,21 +32,23 @@ def find_author(view: StoreView, author: NodeId) -> User | None:
     """Return the user who made a request, or None for an operator on a node. Raises DENIED if the user was removed."""
     if not author.startswith(USER_PREFIX):
         return None
-    for person in () if view.cluster is None else view.cluster.people:
-        if person.name == author.removeprefix(USER_PREFIX):
-            return person
+    for user in () if view.cluster is None else view.cluster.people:
+        if user.name == author.removeprefix(USER_PREFIX):
+            return user
     raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
 
 
 def authorize_changes(view: StoreView, transaction: Transaction, author: NodeId) -> Transaction:
     """Return the transaction with confinement set on each new revision. Raises DENIED if the author may not commit it."""
-    person = find_author(view, author)
-    revisions = [one.object for one in transaction if isinstance(one, Create) and isinstance(one.object, Revision)]
-    if person is not None and person.access is not UserRole.ADMIN:
-        _authorize_object_changes(view, person, transaction)
+    user = find_author(view, author)
+    revisions = [
+        change.object for change in transaction if isinstance(change, Create) and isinstance(change.object, Revision)
+    ]
+    if user is not None and user.access is not UserRole.ADMIN:
+        _authorize_object_changes(view, user, transaction)
         for revision in revisions:
-            _authorize_revision(view, person, revision)
-    specs = {revision.service_id: _apply_confinement(view, person, revision) for revision in revisions}
+            _authorize_revision(view, user, revision)
+    specs = {revision.service_id: _apply_confinement(view, user, revision) for revision in revisions}
 
     def replace_spec(change: Change) -> Change:
         match change:

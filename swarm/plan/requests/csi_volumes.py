@@ -36,20 +36,20 @@ def build_csi_volume_view(view: StoreView, volume: CsiVolume) -> VolumeView:
         table.get_consumers(volume.id) if not is_needed_by_owner(view, volume) else table.find_volume_consumers(volume)
     )
     services = find_potential_consumers(view, revisions)
-    claims = tuple([evolve(one, context=dict.fromkeys(one.context, MASKED_VALUE)) for one in volume.claims])
-    shown = evolve(volume, claims=claims, context=dict.fromkeys(volume.context, MASKED_VALUE))
-    homes = tuple([VolumePrimary(one.node_id, one.hostname) for one in claims])
-    alike = Volume(volume.id, homes, volume.created_at, volume.version)
-    return VolumeView(alike, (format_volume_status(view, volume),), tuple(services), made=shown)
+    claims = tuple([evolve(claim, context=dict.fromkeys(claim.context, MASKED_VALUE)) for claim in volume.claims])
+    masked = evolve(volume, claims=claims, context=dict.fromkeys(volume.context, MASKED_VALUE))
+    primaries = tuple([VolumePrimary(claim.node_id, claim.hostname) for claim in claims])
+    alike = Volume(volume.id, primaries, volume.created_at, volume.version)
+    return VolumeView(alike, (format_volume_status(view, volume),), tuple(services), made=masked)
 
 
 def find_csi_volume(view: StoreView, name: str) -> CsiVolume:
     """Return the CSI volume with this name. Raises NOT_FOUND if there is none."""
-    found = view.volumes.of_drivers.get_by_name(name)
-    if found is None:
+    volume = view.volumes.of_drivers.get_by_name(name)
+    if volume is None:
         hint = f"run `swarm volume create {name} --driver NAME` to create the volume"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no CSI volume {quote_input(name)}", {"hint": hint})
-    return found
+    return volume
 
 
 def create_csi_volume(view: StoreView, spec: CsiVolumeSpec, now: Instant, ids: IdGenerator) -> Transaction:
@@ -132,8 +132,8 @@ def _resolve_mount_source(view: StoreView, source: str) -> list[CsiVolume]:
     group = parse_volume_group(source)
     if not group:
         return [find_csi_volume(view, source)]
-    found = view.volumes.of_drivers.list_group(group)
-    if not found:
+    volumes = view.volumes.of_drivers.list_group(group)
+    if not volumes:
         hint = f"run `swarm volume create NAME --driver DRIVER --group {group}` to create a volume in the group"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume in group {quote_input(group)}", {"hint": hint})
-    return found
+    return volumes

@@ -19,8 +19,8 @@ def find_current_consumers(
 ) -> list[Service]:
     """Return the services whose current spec uses the object, sorted by name."""
     services = [view.service(revision.service_id) for revision in revisions]
-    present = {service.id: service for service in services if service is not None and uses(service.spec.task)}
-    return sorted(present.values(), key=lambda service: service.spec.name)
+    consumers = {service.id: service for service in services if service is not None and uses(service.spec.task)}
+    return sorted(consumers.values(), key=lambda service: service.spec.name)
 
 
 def find_potential_consumers(view: StoreView, revisions: Iterable[Revision]) -> list[str]:
@@ -28,12 +28,12 @@ def find_potential_consumers(view: StoreView, revisions: Iterable[Revision]) -> 
 
     This includes services that would use it again if their unfinished update were rolled back.
     """
-    found = set()
+    names = set()
     for revision in revisions:
         service = view.service(revision.service_id)
         if service is not None and service.may_start(revision.number):
-            found.add(service.spec.name)
-    return sorted(found)
+            names.add(service.spec.name)
+    return sorted(names)
 
 
 def find_removal_blockers(

@@ -26,8 +26,8 @@ There are two billion possible prefixes of this length, so such a match is very 
 
 def find_service(view: StoreView, name_or_id: str) -> Service:
     """Return the service with this ID, case-insensitive name or ID prefix. Raises NOT_FOUND, or INVALID if ambiguous."""
-    found = view.service(ServiceId(name_or_id)) or view.get_service_by_name(name_or_id)
-    return found or _find_by_prefix(
+    service = view.service(ServiceId(name_or_id)) or view.get_service_by_name(name_or_id)
+    return service or _find_by_prefix(
         view, Kind.SERVICE, name_or_id, lambda id: view.service(ServiceId(id)), "swarm svc ls"
     )
 
@@ -38,21 +38,21 @@ def find_node(view: StoreView, name_or_id: str) -> Node:
     Nodes report their own hostnames. A hostname that equals another node's abbreviated ID is therefore treated as
     ambiguous.
     """
-    found = view.node(NodeId(name_or_id))
-    if found is not None:
-        return found
-    named = [
+    by_id = view.node(NodeId(name_or_id))
+    if by_id is not None:
+        return by_id
+    matches = [
         node
         for node in view.nodes()
         if name_or_id and matches_node_name(node.id, node.description.hostname, name_or_id)
     ]
-    if named:
-        ids = {node.id for node in named}
+    if matches:
+        ids = {node.id for node in matches}
         if len(name_or_id) >= AMBIGUOUS_HOSTNAME_LENGTH_MIN:
             ids.update(NodeId(id) for id in view.find_ids_by_prefix(Kind.NODE, name_or_id))
         if len(ids) > 1:
             raise _make_ambiguity_error("node", name_or_id, ids)
-        return named[0]
+        return matches[0]
     return _find_by_prefix(view, Kind.NODE, name_or_id, lambda id: view.node(NodeId(id)), "swarm node ls")
 
 
@@ -61,10 +61,8 @@ def find_task(view: StoreView, name_or_id: str) -> Task:
 
     A name is either `service.slot`, which refers to the newest task in the slot, or `service.slot.id`.
     """
-    found = view.task(TaskId(name_or_id)) or _find_task_by_name(view, name_or_id)
-    return found or _find_by_prefix(
-        view, Kind.TASK, name_or_id, lambda id: view.task(TaskId(id)), "swarm task ls --all"
-    )
+    task = view.task(TaskId(name_or_id)) or _find_task_by_name(view, name_or_id)
+    return task or _find_by_prefix(view, Kind.TASK, name_or_id, lambda id: view.task(TaskId(id)), "swarm task ls --all")
 
 
 def _find_task_by_name(view: StoreView, name: str) -> Task | None:
@@ -107,17 +105,17 @@ def _find_by_prefix(
     if not ids:
         hint = f"run `{list_command}` to list the {kind.value}s"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {kind.value} {quote_input(prefix)}", {"hint": hint})
-    found = get_by_id(ids[0])
-    assert found is not None, "the prefix index must contain only stored objects"
-    return found
+    match = get_by_id(ids[0])
+    assert match is not None, "the prefix index must contain only stored objects"
+    return match
 
 
 def _make_ambiguity_error(noun: str, name_or_id: str, ids: Iterable[str]) -> SwarmError:
-    shown = sorted(ids)
-    more = f" and {len(shown) - LISTED_CANDIDATES_MAX} more" if len(shown) > LISTED_CANDIDATES_MAX else ""
-    names = ", ".join(shown[:LISTED_CANDIDATES_MAX])
+    candidates = sorted(ids)
+    more = f" and {len(candidates) - LISTED_CANDIDATES_MAX} more" if len(candidates) > LISTED_CANDIDATES_MAX else ""
+    names = ", ".join(candidates[:LISTED_CANDIDATES_MAX])
     return SwarmError(
         ErrorCode.INVALID,
-        f"{quote_input(name_or_id)} matches {len(shown)} {noun}s: {names}{more}",
+        f"{quote_input(name_or_id)} matches {len(candidates)} {noun}s: {names}{more}",
         {"hint": "use a longer ID prefix"},
     )

@@ -72,10 +72,10 @@ DOCKER_DEFAULT_BRIDGE_SUBNET = "172.17.0.0/16"
 # --- creating and removing networks ---------------------------------------------------------------------------------
 def build_network(view: StoreView, request: CreateNetworkParameters, now: Instant) -> tuple[Network, tuple[str, ...]]:
     """Validate the request and allocate a subnet. Return the new network, and warnings for the operator."""
-    taken = view.networks.get_by_name(request.name)
-    if taken is not None:
-        hint = f"run `swarm network inspect {taken.name}` to see the existing network"
-        raise SwarmError(ErrorCode.EXISTS, f"network {taken.name} already exists", {"hint": hint})
+    existing = view.networks.get_by_name(request.name)
+    if existing is not None:
+        hint = f"run `swarm network inspect {existing.name}` to see the existing network"
+        raise SwarmError(ErrorCode.EXISTS, f"network {existing.name} already exists", {"hint": hint})
     problem = find_name_problem(request.name, "network") or find_metadata_problem(measure_metadata(request.labels))
     if request.name.casefold() in RESERVED_NETWORK_NAMES:
         problem = f"name {quote_input(request.name)} is reserved: every Docker Engine has a network with that name"
@@ -116,10 +116,10 @@ def build_network(view: StoreView, request: CreateNetworkParameters, now: Instan
 
 def _warn_about_public_subnets(network: Network) -> Iterator[str]:
     """Yield a warning for each subnet with public addresses, which is a common mistake in Compose files."""
-    found = [network.subnet] if is_public_subnet(IPv4Network(network.subnet)) else []
+    subnets = [network.subnet] if is_public_subnet(IPv4Network(network.subnet)) else []
     if network.subnet_ipv6 and not IPv6Network(network.subnet_ipv6).subnet_of(networks_ipv6.UNIQUE_LOCAL_RANGE):
-        found.append(network.subnet_ipv6)
-    for subnet in found:
+        subnets.append(network.subnet_ipv6)
+    for subnet in subnets:
         yield (
             f"subnet {subnet} contains public addresses; containers on this network cannot reach the real "
             "hosts at those addresses"
@@ -127,8 +127,8 @@ def _warn_about_public_subnets(network: Network) -> Iterator[str]:
 
 
 def _allocate_network_number(view: StoreView) -> int:
-    taken = {network.number for network in view.networks.all()}
-    return next(number for number in range(1, len(taken) + 2) if number not in taken)
+    used = {network.number for network in view.networks.all()}
+    return next(number for number in range(1, len(used) + 2) if number not in used)
 
 
 def _allocate_subnet(view: StoreView) -> tuple[str, int]:
@@ -137,16 +137,20 @@ def _allocate_subnet(view: StoreView) -> tuple[str, int]:
     The prefix length is 0 if it should be derived from the size of the subnet.
     """
     settings = ClusterSettings() if view.cluster is None else view.cluster.settings
-    pools, sizes, near = DEFAULT_ADDRESS_POOLS, _list_subnet_sizes(view), LARGE_SUBNET_PREFIX_LENGTH
+    pools, sizes, node_prefix = DEFAULT_ADDRESS_POOLS, _list_subnet_sizes(view), LARGE_SUBNET_PREFIX_LENGTH
     if settings.address_pools:
-        pools, sizes, near = settings.address_pools, [(settings.subnet_prefix or CUSTOM_POOL_PREFIX, 0)], 32
+        pools, sizes, node_prefix = settings.address_pools, [(settings.subnet_prefix or CUSTOM_POOL_PREFIX, 0)], 32
     # Avoid the nodes' own addresses and, with the default pools, the ranges around them.
-    nodes = [IPv4Network((int(it), near), strict=False) for it in _collect_node_addresses(view) if it.version == 4]
-    taken = [*(network.subnet for network in view.networks.all()), *map(str, nodes)]
+    nodes = [
+        IPv4Network((int(address), node_prefix), strict=False)
+        for address in _collect_node_addresses(view)
+        if address.version == 4
+    ]
+    used = [*(network.subnet for network in view.networks.all()), *map(str, nodes)]
     for prefix, part_prefix in sizes:
-        found = find_free_subnet(taken, prefix, pools)
-        if found is not None:
-            return found, part_prefix
+        subnet = find_free_subnet(used, prefix, pools)
+        if subnet is not None:
+            return subnet, part_prefix
     hint = "choose a subnet outside the address pools with --subnet, for example --subnet 172.20.0.0/16"
     raise SwarmError(ErrorCode.PRECONDITION, f"all subnets in {', '.join(pools)} are in use", {"hint": hint})
 
@@ -195,12 +199,12 @@ def _choose_ipv6_subnet(view: StoreView, request: CreateNetworkParameters, numbe
         raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
     if not request.subnet_ipv6:
         cluster_id = ClusterId("") if view.cluster is None else view.cluster.id
-        taken = [network.subnet_ipv6 for network in view.networks.all() if network.subnet_ipv6]
-        found = networks_ipv6.find_free_subnet(cluster_id, number, taken)
-        if found is None:
+        used = [network.subnet_ipv6 for network in view.networks.all() if network.subnet_ipv6]
+        free_subnet = networks_ipv6.find_free_subnet(cluster_id, number, used)
+        if free_subnet is None:
             hint = "choose a subnet outside the address pools with --subnet, for example --subnet fd00:1:2:3::/64"
             raise SwarmError(ErrorCode.PRECONDITION, "all of the cluster's IPv6 subnets are in use", {"hint": hint})
-        return found
+        return free_subnet
     return _validate_chosen_subnet(view, request.subnet_ipv6, networks_ipv6.find_subnet_problem(request.subnet_ipv6))
 
 
@@ -212,15 +216,15 @@ def _collect_node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, 
     """Return a mapping from each known node address to the node's name. These are the addresses that nodes use to reach
     each other.
     """
-    found: dict[IPv4Address | IPv6Address, str] = {}
+    addresses: dict[IPv4Address | IPv6Address, str] = {}
     for node in view.nodes():
         advertised = [] if node.manager is None else [split_address(node.manager.address)[0]]
         for host in (node.status.address, *advertised):
             try:
-                found[ip_address(host)] = format_node_name(view, node.id)
+                addresses[ip_address(host)] = format_node_name(view, node.id)
             except ValueError:  # a hostname, or not known yet
                 continue
-    return found
+    return addresses
 
 
 def _warn_about_chosen_subnet(network: Network) -> Iterator[str]:
@@ -252,7 +256,7 @@ def remove_networks(view: StoreView, names: Iterable[str]) -> tuple[tuple[Networ
     """Return the networks to remove, and the transaction that removes them."""
     distinct = {name.casefold(): name for name in names}.values()
     networks = tuple([find_network(view, name) for name in distinct])
-    refuse_if_blocked([why for network in networks for why in _find_network_blockers(view, network)])
+    refuse_if_blocked([blocker for network in networks for blocker in _find_network_blockers(view, network)])
     return networks, tuple([Delete(Kind.NETWORK, network.id) for network in networks])
 
 
@@ -265,9 +269,9 @@ def _find_network_blockers(view: StoreView, network: Network) -> Iterator[tuple[
     using = [service.spec.name for service in _find_consumers(view, network)]
     possible = find_potential_consumers(view, view.networks.get_consumers(network.name))
     yield from find_removal_blockers("network", network.name, using, possible)
-    left = [task for name, task in _iter_network_tasks(view, network) if name not in possible]
-    if left:
-        nodes = ", ".join(sorted({format_node_name(view, task.node_id) for task in left}))
+    stopping = [task for name, task in _iter_network_tasks(view, network) if name not in possible]
+    if stopping:
+        nodes = ", ".join(sorted({format_node_name(view, task.node_id) for task in stopping}))
         yield (
             f"tasks on network {network.name} are still being stopped on {nodes}",
             "try again in a moment; if a node is permanently lost, run `swarm node rm --force NODE`",
@@ -292,8 +296,8 @@ def resolve_network_names(view: StoreView, spec: ServiceSpec, subject: str = "")
 
 def warn_about_unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning if the service is only on internal networks, from which the Docker Engine publishes no ports."""
-    found = [view.networks.get_by_name(use.name) for use in spec.task.networks]
-    if spec.ports and found and all(network is not None and network.is_internal for network in found):
+    networks = [view.networks.get_by_name(use.name) for use in spec.task.networks]
+    if spec.ports and networks and all(network is not None and network.is_internal for network in networks):
         names = ", ".join(use.name for use in spec.task.networks)
         yield (
             f"the service's ports are not published: the service is on internal networks only ({names}); add "
@@ -313,13 +317,18 @@ def find_network(view: StoreView, name: str) -> Network:
 
 def list_network_views(view: StoreView, guard: ListItemGuard) -> tuple[NetworkView, ...]:
     """Return a view of every network, in order of creation."""
-    everywhere = _describe_encryption(view) if view.networks.all() else ""
+    encryption = _describe_encryption(view) if view.networks.all() else ""
 
     def build_view(network: Network) -> NetworkView:
         users = tuple([service.spec.name for service in _find_consumers(view, network)])
-        return NetworkView(network, users, ENCRYPTED_STATUS if network.is_encrypted else everywhere)
+        return NetworkView(network, users, ENCRYPTED_STATUS if network.is_encrypted else encryption)
 
-    return tuple([guard(it.id, partial(build_view, it), partial(NetworkView, it, ())) for it in view.networks.all()])
+    return tuple(
+        [
+            guard(network.id, partial(build_view, network), partial(NetworkView, network, ()))
+            for network in view.networks.all()
+        ]
+    )
 
 
 def _describe_encryption(view: StoreView) -> str:
@@ -350,21 +359,23 @@ def build_network_details(view: StoreView, name: str) -> NetworkDetails:
     tasks = list(_iter_network_tasks(view, network))
     for service, task in tasks:
         if is_discoverable(task, view.node(task.node_id)):
-            own = [it for it in task.status.addresses if make_network_key(it.network) == network.id]
-            addresses.setdefault(service, []).extend(own)
-    numbers = {it.spec.name: it.numbers.get(network.id) for it in users}
+            task_addresses = [
+                address for address in task.status.addresses if make_network_key(address.network) == network.id
+            ]
+            addresses.setdefault(service, []).extend(task_addresses)
+    numbers = {service.spec.name: service.numbers.get(network.id) for service in users}
     virtual = {name: compute_virtual_address(network, number) for name, number in numbers.items() if number}
     nowhere = TaskAddress(network.name, "")
     services = [
         NetworkService(
-            it,
-            aliases.get(it, ()),
-            tuple([own.address for own in addresses[it]]),
-            virtual.get(it, nowhere).address,
-            tuple([own.address_ipv6 for own in addresses[it] if own.address_ipv6]),
-            virtual.get(it, nowhere).address_ipv6,
+            service,
+            aliases.get(service, ()),
+            tuple([address.address for address in addresses[service]]),
+            virtual.get(service, nowhere).address,
+            tuple([address.address_ipv6 for address in addresses[service] if address.address_ipv6]),
+            virtual.get(service, nowhere).address_ipv6,
         )
-        for it in sorted(addresses)
+        for service in sorted(addresses)
     ]
     nodes = _list_network_nodes(view, network, [task for _, task in tasks])
     encryption = ENCRYPTED_STATUS if network.is_encrypted else _describe_encryption(view)
@@ -373,15 +384,15 @@ def build_network_details(view: StoreView, name: str) -> NetworkDetails:
 
 def _list_network_nodes(view: StoreView, network: Network, tasks: Iterable[Task]) -> list[NetworkNode]:
     """Return the nodes on the network, sorted by name, with the number of the given tasks that each one runs."""
-    found: list[NetworkNode] = []
+    nodes: list[NetworkNode] = []
     counts = Counter(task.node_id for task in tasks)
     counts.update({node.id: 0 for node in view.nodes() if is_node_attached(network, node)})
     for id, count in counts.items():
         node = view.node(id)
-        place = None if node is None else compute_node_network(network, node.number)
-        if node is not None and place is not None:
-            found.append(NetworkNode(format_node_name(view, id), place.range, count, place.range_ipv6))
-    return sorted(found, key=lambda node: node.name)
+        node_network = None if node is None else compute_node_network(network, node.number)
+        if node is not None and node_network is not None:
+            nodes.append(NetworkNode(format_node_name(view, id), node_network.range, count, node_network.range_ipv6))
+    return sorted(nodes, key=lambda node: node.name)
 
 
 def _list_aliases(service: Service, network: Network) -> tuple[str, ...]:
@@ -400,7 +411,10 @@ def _find_consumers(view: StoreView, network: Network) -> list[Service]:
 
 def _iter_network_tasks(view: StoreView, network: Network) -> Iterator[tuple[str, Task]]:
     """Yield (service name, task) for each task that is or will be on the network, including tasks that are stopping."""
-    revisions = {(it.service_id, it.number): it.spec.name for it in view.networks.get_consumers(network.name)}
+    revisions = {
+        (revision.service_id, revision.number): revision.spec.name
+        for revision in view.networks.get_consumers(network.name)
+    }
     for id in dict.fromkeys(service for service, _ in revisions):
         for task in view.tasks_of_service(id):
             name = revisions.get((id, task.revision))

@@ -106,8 +106,8 @@ def remove_node(
             text,
             {"hint": f"run `swarm node rm --force {name}` to remove the node anyway and abandon the data"},
         )
-    left = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
-    return node, (*abandon_node_volumes(view, node), *left)
+    removal = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
+    return node, (*abandon_node_volumes(view, node), *removal)
 
 
 def fence_node(view: StoreView, name_or_id: str, now: Instant) -> tuple[Node, Transaction]:

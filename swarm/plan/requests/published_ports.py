@@ -33,8 +33,8 @@ def resolve_publish_modes(view: StoreView, spec: ServiceSpec, old_service: Servi
 
     `old_service` is the service being updated, or None for a new service.
     """
-    known = () if old_service is None else old_service.spec.ports
-    ports = tuple([_resolve_publish_mode(view, port) for port in inherit_port_assignments(spec.ports, known)])
+    old_ports = () if old_service is None else old_service.spec.ports
+    ports = tuple([_resolve_publish_mode(view, port) for port in inherit_port_assignments(spec.ports, old_ports)])
     return spec if ports == spec.ports else evolve(spec, ports=ports)
 
 
@@ -46,34 +46,34 @@ def assign_published_ports(view: StoreView, spec: ServiceSpec, id: ServiceId | N
     if not spec.ports:
         return spec
     ports = list(spec.ports)
-    taken = {_to_host_port(port) for port in ports} | set(list_host_ports(spec))
-    for at, port in enumerate(ports):
+    used = {_to_host_port(port) for port in ports} | set(list_host_ports(spec))
+    for index, port in enumerate(ports):
         if port.mode is PublishMode.INGRESS and not port.published:
-            number = _find_free_port(view, port, taken)
-            taken.add((port.protocol.value, number))
-            ports[at] = evolve(port, published=number, is_assigned=True)
-    found = evolve(spec, ports=tuple(ports))
-    for problem in _find_port_conflicts(view, id, found):
+            number = _find_free_port(view, port, used)
+            used.add((port.protocol.value, number))
+            ports[index] = evolve(port, published=number, is_assigned=True)
+    assigned = evolve(spec, ports=tuple(ports))
+    for problem in _find_port_conflicts(view, id, assigned):
         raise SwarmError(
             ErrorCode.EXISTS,
             problem,
             {"hint": "publish another port, or use `--publish TARGET` to have a free port assigned"},
         )
-    return found
+    return assigned
 
 
 def describe_unserved_ports(view: StoreView, spec: ServiceSpec) -> tuple[str, ...]:
     """Return a message, with the reason, for each node that cannot serve one of the service's published ports."""
     ports = {_format_port(_to_host_port(port)) for port in list_ingress_ports(spec)}
-    found = [
-        f"{node.description.hostname} is not serving port {port}: {why}"
+    messages = [
+        f"{node.description.hostname} is not serving port {port}: {reason}"
         for node in (view.nodes() if ports else ())
         if node.status.state is NodeState.READY
-        for port, why in node.description.refused_ports
+        for port, reason in node.description.refused_ports
         if port in ports
     ]
-    more = len(found) - LISTED_NODES_MAX
-    return (*sorted(found)[:LISTED_NODES_MAX], *([f"and {more} more"] if more > 0 else ()))
+    more = len(messages) - LISTED_NODES_MAX
+    return (*sorted(messages)[:LISTED_NODES_MAX], *([f"and {more} more"] if more > 0 else ()))
 
 
 def check_data_path_port(view: StoreView, port: int) -> None:

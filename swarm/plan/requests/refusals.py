@@ -35,9 +35,9 @@ def refuse_requirements(user: User, unmet: Sequence[Requirement], action: str = 
     text = f"{user.name} may not {action} {'; '.join(distinct[:LISTED_REFUSALS_MAX])}"
     if len(distinct) > LISTED_REFUSALS_MAX:
         text += f"; and {len(distinct) - LISTED_REFUSALS_MAX} more"
-    if any(one.privilege is None for one in unmet):
+    if any(requirement.privilege is None for requirement in unmet):
         text += f"; stacks owned by {user.name}: {', '.join(user.stacks) or 'none'}"
-    hints = dict.fromkeys(hint for one in unmet for hint in _suggest_remedies(user, one, service))
+    hints = dict.fromkeys(hint for requirement in unmet for hint in _suggest_remedies(user, requirement, service))
     raise SwarmError(ErrorCode.DENIED, text, {"hint": "; ".join(hints)})
 
 

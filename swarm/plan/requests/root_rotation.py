@@ -72,10 +72,10 @@ def resolve_new_root(
         check_new_root(request.certificate, None if request.signers else request.key, now)
     except CertificateError as error:
         raise make_unusable_root_error(error) from None
-    wanted = NewRootCa(normalize_bundle(request.certificate), request.key)
+    new_root = NewRootCa(normalize_bundle(request.certificate), request.key)
     cluster = require_cluster(view)
-    if hash_root_key(wanted.certificate) == hash_root_key(cluster.root_certificate):
-        if wanted.certificate != cluster.root_certificate:
+    if hash_root_key(new_root.certificate) == hash_root_key(cluster.root_certificate):
+        if new_root.certificate != cluster.root_certificate:
             raise make_unusable_root_error(
                 "the certificate has the same key as the current root; a new root needs a new key"
             )
@@ -83,7 +83,7 @@ def resolve_new_root(
             raise SwarmError(
                 ErrorCode.PRECONDITION, "this root CA is currently being replaced; wait for the rotation to finish"
             )
-    elif not cluster.root_key and not wanted.key:
+    elif not cluster.root_key and not new_root.key:
         # Cross-signing needs at least one of the two keys on the managers.
         text = (
             "the keys of both the current root and the new root are held by external CAs, so neither root can "
@@ -91,7 +91,7 @@ def resolve_new_root(
         )
         hint = "run `swarm ca rotate` without options first, then repeat this command"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
-    return wanted
+    return new_root
 
 
 def make_unusable_root_error(error: CertificateError | str) -> SwarmError:
@@ -139,8 +139,8 @@ def start_root_rotation(
         new_root.certificate, new_root.key, cross_certificate, tokens, now, request.grace_s, request.signers
     )
     # An invitation contains the digest of the old root, and whoever stole that root's key may have created one.
-    people = tuple([require_invitation(person, now) for person in cluster.people])
-    return (Update(evolve(cluster, rotation=rotation, people=people)),)
+    users = tuple([require_invitation(user, now) for user in cluster.people])
+    return (Update(evolve(cluster, rotation=rotation, people=users)),)
 
 
 def _require_rotation_support(view: StoreView) -> None:
@@ -180,7 +180,7 @@ def _build_rotation_view(view: StoreView, rotation: RootRotation) -> RotationVie
         total += 1
         if not has_rotated_certificate(node, issuer):
             behind.append(node)
-    named = nsmallest(LISTED_NODES_MAX, behind, key=lambda node: (node.status.state is not NodeState.READY, node.id))
+    listed = nsmallest(LISTED_NODES_MAX, behind, key=lambda node: (node.status.state is not NodeState.READY, node.id))
     return RotationView(
         certificate=rotation.certificate,
         fingerprint=compute_root_fingerprint(rotation.certificate),
@@ -196,7 +196,7 @@ def _build_rotation_view(view: StoreView, rotation: RootRotation) -> RotationVie
                     node.status.state,
                     compute_rotation_deadline(node, rotation),
                 )
-                for node in named
+                for node in listed
             ]
         ),
     )

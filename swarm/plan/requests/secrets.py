@@ -38,10 +38,10 @@ from swarm.plan.services.revise import is_job, revise_service
 def create_file(view: StoreView, request: CreateFileParameters, now: Instant) -> Transaction:
     """Return the transaction that stores the first version of a secret or config."""
     kind, name = request.kind, request.name
-    taken = view.files.get_latest(kind, name)
-    if taken is not None:
-        hint = f"to change its content, run `swarm {kind.value} update {taken.name} FILE`"
-        raise SwarmError(ErrorCode.EXISTS, f"{kind.value} {taken.name} already exists", {"hint": hint})
+    existing = view.files.get_latest(kind, name)
+    if existing is not None:
+        hint = f"to change its content, run `swarm {kind.value} update {existing.name} FILE`"
+        raise SwarmError(ErrorCode.EXISTS, f"{kind.value} {existing.name} already exists", {"hint": hint})
     number = view.files.compute_next_number(kind, name)
     file = ClusterFile(
         kind,
@@ -82,14 +82,14 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
             text,
             {"hint": "run `swarm svc update NAME --force` to start new tasks that fetch the content from the driver"},
         )
-    volumes = [one.id for one in view.volumes.of_drivers.all() if newest.name in one.spec.secrets.values()]
+    volumes = [volume.id for volume in view.volumes.of_drivers.all() if newest.name in volume.spec.secrets.values()]
     if request.driver and volumes and newest.kind is FileKind.SECRET:
         text = f"volume {volumes[0]} uses secret {newest.name}, but a secret driver provides content only to tasks"
         raise SwarmError(ErrorCode.PRECONDITION, text)
-    kept = {key: value for key, value in newest.labels.items() if key not in removed}
+    labels = {key: value for key, value in newest.labels.items() if key not in removed}
     data = newest.data if request.data is None else request.data
     template = newest.template if request.template is None else request.template
-    file = evolve(newest, data=data, labels={**kept, **request.labels}, template=template, driver=driver)
+    file = evolve(newest, data=data, labels={**labels, **request.labels}, template=template, driver=driver)
     group: Transaction = ()
     if file != newest:
         _validate_file(file, newest)
@@ -149,16 +149,16 @@ def _creates_file(transaction: Transaction) -> bool:
 
 def remove_files(view: StoreView, kind: FileKind, names: Iterable[str]) -> Transaction:
     """Return the transaction that removes these secrets or configs with all their versions."""
-    found = dict.fromkeys(_require_latest_version(view, kind, name).name for name in names)
-    refuse_if_blocked([why for name in found for why in _find_file_removal_blockers(view, kind, name)])
-    return tuple([Delete(Kind.FILE, file.id) for name in found for file in view.files.get_versions(kind, name)])
+    file_names = dict.fromkeys(_require_latest_version(view, kind, name).name for name in names)
+    refuse_if_blocked([blocker for name in file_names for blocker in _find_file_removal_blockers(view, kind, name)])
+    return tuple([Delete(Kind.FILE, file.id) for name in file_names for file in view.files.get_versions(kind, name)])
 
 
 def _find_file_removal_blockers(view: StoreView, kind: FileKind, name: str) -> Iterator[tuple[str, str]]:
     """Yield a (reason, hint) pair for each reason why the secret or config cannot be removed."""
-    present = [service.spec.name for service in _find_consumers(view, kind, name)]
+    consumers = [service.spec.name for service in _find_consumers(view, kind, name)]
     return find_removal_blockers(
-        kind.value, name, present, find_potential_consumers(view, view.files.find_name_consumers(kind, name))
+        kind.value, name, consumers, find_potential_consumers(view, view.files.find_name_consumers(kind, name))
     )
 
 
@@ -206,7 +206,7 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
     """
     if not spec.task.files:
         return spec
-    found: list[FileReference] = []
+    pinned: list[FileReference] = []
     missing: list[FileReference] = []
     for use in spec.task.files:
         is_newest = use.number == LATEST_FILE_NUMBER or is_job(spec)
@@ -214,10 +214,10 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
         if file is None:
             missing.append(use)
         else:
-            found.append(evolve(use, number=file.number))
+            pinned.append(evolve(use, number=file.number))
     if missing:
         raise _make_missing_files_error(view, spec, subject or f"service {spec.name}", missing)
-    return evolve(spec, task=evolve(spec.task, files=tuple(found)))
+    return evolve(spec, task=evolve(spec.task, files=tuple(pinned)))
 
 
 def _make_missing_files_error(
@@ -244,10 +244,10 @@ def build_version_guards(view: StoreView, spec: ServiceSpec) -> Transaction:
     creates and deletes the next version number, which fails if that number is taken. Without this guard, a service
     created concurrently with a secret rotation would keep the old content.
     """
-    wanted = {make_name_key(use.kind, use.name): use for use in spec.task.files if use.number == LATEST_FILE_NUMBER}
+    unpinned = {make_name_key(use.kind, use.name): use for use in spec.task.files if use.number == LATEST_FILE_NUMBER}
     claims = [
         ClusterFile(use.kind, use.name, view.files.compute_next_number(use.kind, use.name), b"")
-        for use in wanted.values()
+        for use in unpinned.values()
     ]
     return tuple([change for claim in claims for change in (Create(claim), Delete(Kind.FILE, claim.id))])
 

@@ -75,14 +75,14 @@ def check_spec(
     if errors:
         raise SwarmError(ErrorCode.INVALID, "; ".join(errors))
     check_dependency_cycle(view, spec)
-    found = (
+    warnings = (
         *_warn_about_missing_capabilities(view, spec),
         *_warn_about_ignored_preferences(spec),
         *warn_about_unpublished_ports(view, spec),
         *_warn_about_held_ports(view, spec),
     )
     return (
-        *found,
+        *warnings,
         *warn_about_dependencies(view, spec),
         *_warn_about_unprotected_volumes(view, spec),
         *find_scale_up_warnings(view, spec),
@@ -139,19 +139,19 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
     if not any(kind in node.description.executors for node in view.nodes()):
         return [f"no node can currently run {kind} tasks; the tasks will stay pending until one can"]
     if spec.task.networks and not any(NETWORK_PLUGIN in node.description.plugins for node in view.nodes()):
-        why = (
+        reason = (
             _explain_missing_plugin(view, NETWORK_PLUGIN) or "this requires a Docker Engine on a node that runs as root"
         )
         return [
-            f"no node can currently attach containers to a network; the tasks will stay pending until one can: {why}"
+            f"no node can currently attach containers to a network; the tasks will stay pending until one can: {reason}"
         ]
     if list_ingress_ports(spec) and not any(MESH_PLUGIN in node.description.plugins for node in view.nodes()):
-        why = (
+        reason = (
             _explain_missing_plugin(view, MESH_PLUGIN)
             or "this requires nftables and iproute2 on a Linux node that runs as root"
         )
         return [
-            f"no node can currently serve ingress ports; the tasks will stay pending until one can: {why}; "
+            f"no node can currently serve ingress ports; the tasks will stay pending until one can: {reason}; "
             "alternatively, publish the ports with `mode=host`"
         ]
     resources = spec.task.resources
@@ -167,8 +167,8 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
 
 def _explain_missing_plugin(view: StoreView, plugin: tuple[str, str]) -> str:
     """Return the reason that a node reports for lacking this plugin, or "" if no node reports a reason."""
-    whys = ((node, get_missing_plugin_reason(node.description, plugin)) for node in view.nodes())
-    return next((f"on {node.description.hostname}, {why}" for node, why in whys if why), "")
+    reasons = ((node, get_missing_plugin_reason(node.description, plugin)) for node in view.nodes())
+    return next((f"on {node.description.hostname}, {reason}" for node, reason in reasons if reason), "")
 
 
 def _is_limit_enforced(view: StoreView, limit: str) -> bool:
@@ -195,11 +195,11 @@ def create_service(
     view: StoreView, spec: ServiceSpec, author: NodeId, now: Instant, ids: IdGenerator, message: str = ""
 ) -> tuple[ServiceId, Transaction]:
     """Return the new service's ID, and the transaction that creates the service with its first revision."""
-    taken = view.get_service_by_name(spec.name)
-    if taken is not None:
+    existing = view.get_service_by_name(spec.name)
+    if existing is not None:
         raise SwarmError(
             ErrorCode.EXISTS,
-            f"the name {quote_input(spec.name)} is taken by service {taken.id}",
+            f"the name {quote_input(spec.name)} is taken by service {existing.id}",
             {
                 "hint": f"change the existing service with `swarm svc update {spec.name}`, or remove it with `swarm svc rm "
                 f"{spec.name}`"

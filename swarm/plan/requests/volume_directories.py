@@ -51,19 +51,24 @@ def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView
     An empty Docker volume that exists on a node only to store replicas is omitted.
     """
     views = [
-        describe_directory(view, volume, one)
-        for one in volume.directories
-        if not (one.is_empty and one.marker.generation is None and one.node_id not in volume.nodes)
+        describe_directory(view, volume, directory)
+        for directory in volume.directories
+        if not (directory.is_empty and directory.marker.generation is None and directory.node_id not in volume.nodes)
     ]
     return tuple(
-        sorted(views, key=lambda one: (one.relation != DirectoryRelation.CURRENT, one.node, -(one.snapshot_at or 0)))
+        sorted(
+            views,
+            key=lambda entry: (entry.relation != DirectoryRelation.CURRENT, entry.node, -(entry.snapshot_at or 0)),
+        )
     )
 
 
 def describe_directory(view: StoreView, volume: Volume, directory: VolumeDirectory) -> DirectoryView:
     """Return the operator's view of one volume directory."""
     marker, key = directory.marker, (directory.node_id, directory.location)
-    deletion = next((one.error or "pending" for one in volume.deletions if (one.node_id, one.location) == key), "")
+    deletion = next(
+        (entry.error or "pending" for entry in volume.deletions if (entry.node_id, entry.location) == key), ""
+    )
     return DirectoryView(
         id=format_directory_id(view, directory),
         node_id=directory.node_id,
@@ -84,14 +89,14 @@ def _find_directory_by_id(view: StoreView, volume: Volume, id: str) -> VolumeDir
     for directory in volume.directories:
         if format_directory_id(view, directory) == id:
             return directory
-    who, _, location = id.partition(":")
-    found = find_directory(volume, find_node(view, who).id, location)
-    if found is None:
+    node_name, _, location = id.partition(":")
+    match = find_directory(volume, find_node(view, node_name).id, location)
+    if match is None:
         hint = f"run `swarm volume inspect {volume.name}` to list the volume's directories"
         raise SwarmError(
             ErrorCode.NOT_FOUND, f"volume {volume.name} has no directory {quote_input(id)}", {"hint": hint}
         )
-    return found
+    return match
 
 
 def promote_directory(
@@ -115,38 +120,42 @@ def promote_directory(
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"directory {request.directory} has changed; inspect the volume again")
     choices = [(volume, chosen)]
     if chosen is not None and chosen.marker.role is DirectoryRole.REPLICA:
-        group = [one for one in find_volume_group(view, volume) if one.homes or one.name == volume.name]
+        group = [member for member in find_volume_group(view, volume) if member.homes or member.name == volume.name]
         # A volume without that snapshot must not block the last replica, nor must one that was already switched elsewhere.
         is_sound = find_volume_problem(view, volume) is None and not any(
             is_node_lost(view.node(id)) for id in volume.nodes
         )
         group = [
-            one
-            for one in group
-            if find_directory(one, node.id, chosen.location) or (is_sound and one.nodes == volume.nodes)
+            member
+            for member in group
+            if find_directory(member, node.id, chosen.location) or (is_sound and member.nodes == volume.nodes)
         ]
-        choices = [(one, _find_same_snapshot(one, chosen)) for one in group]
-    promoted = {one.name: _promote_directory_on_node(view, one, node, directory, ids) for one, directory in choices}
+        choices = [(member, _find_same_snapshot(member, chosen)) for member in group]
+    promoted = {
+        member.name: _promote_directory_on_node(view, member, node, directory, ids) for member, directory in choices
+    }
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]
     reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to a different data directory")
-    for one, directory in choices:
+    for member, directory in choices:
         if directory is None or not directory.is_mounted_path:  # tasks on other nodes are stopped by the planner
             tasks = [
-                task for task in find_unfinished_consumers(view, one.name) if task.is_live and task.node_id == node.id
+                task
+                for task in find_unfinished_consumers(view, member.name)
+                if task.is_live and task.node_id == node.id
             ]
             changes += [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in tasks]
     return tuple(dict.fromkeys(changes))
 
 
 def _find_same_snapshot(volume: Volume, directory: VolumeDirectory) -> VolumeDirectory:
-    found = find_directory(volume, directory.node_id, directory.location)
-    if found is None:
+    match = find_directory(volume, directory.node_id, directory.location)
+    if match is None:
         text = (
             f"volume {volume.name} is used together with volume {directory.volume}, but the chosen node has "
             "no replica of the same snapshot"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "choose another replica"})
-    return found
+    return match
 
 
 def _promote_directory_on_node(
@@ -157,23 +166,27 @@ def _promote_directory_on_node(
     The new primary replaces any existing primary that is on `node` or whose data has the same origin. If there is no
     such primary, it replaces the volume's first primary. All other primaries are kept.
     """
-    own = None if chosen_directory is None else chosen_directory.marker.generation
-    related = [it for it in volume.homes if own and it.generation and it.generation.volume_id == own.volume_id]
-    replaced = [*related, *(home for home in volume.homes if home.node_id == node.id)] or [*volume.homes[:1]]
+    chosen_generation = None if chosen_directory is None else chosen_directory.marker.generation
+    related = [
+        primary
+        for primary in volume.homes
+        if chosen_generation and primary.generation and primary.generation.volume_id == chosen_generation.volume_id
+    ]
+    replaced = [*related, *(primary for primary in volume.homes if primary.node_id == node.id)] or [*volume.homes[:1]]
     is_replica = chosen_directory is not None and chosen_directory.marker.role is DirectoryRole.REPLICA
     snapshot = chosen_directory.marker.snapshot if chosen_directory is not None and is_replica else ""
     promotion = VolumePromotion(PromotionSource.EMPTY)
     if chosen_directory is not None:
         promotion = VolumePromotion(PromotionSource.DIRECTORY, chosen_directory.location, chosen_directory.token)
-    home = VolumePrimary(
+    new_primary = VolumePrimary(
         node.id,
         format_node_name(view, node.id),
         generation=derive_promoted_generation(volume, replaced, chosen_directory, snapshot, ids.new()),
         promotion=promotion,
-        is_extra=bool(replaced) and all(one.is_extra for one in replaced),
+        is_extra=bool(replaced) and all(primary.is_extra for primary in replaced),
     )
-    homes = [home, *(one for one in volume.homes if one not in replaced)]
-    return replace_primaries(volume, tuple(sorted(homes, key=lambda one: one.is_extra)))
+    primaries = [new_primary, *(primary for primary in volume.homes if primary not in replaced)]
+    return replace_primaries(volume, tuple(sorted(primaries, key=lambda primary: primary.is_extra)))
 
 
 def _cancel_other_moves(view: StoreView, names: Iterable[str], primary_node_ids: Collection[NodeId]) -> list[Update]:
@@ -182,9 +195,16 @@ def _cancel_other_moves(view: StoreView, names: Iterable[str], primary_node_ids:
     """
     changed = [volume for name in names if (volume := view.volumes.get_by_name(name)) is not None]
     others = {
-        one.name: one for volume in changed for one in find_volumes_moving_together(view, volume) if one not in changed
+        other.name: other
+        for volume in changed
+        for other in find_volumes_moving_together(view, volume)
+        if other not in changed
     }
-    return [Update(cancel_move(one)) for one in others.values() if one.move and one.move.target not in primary_node_ids]
+    return [
+        Update(cancel_move(other))
+        for other in others.values()
+        if other.move and other.move.target not in primary_node_ids
+    ]
 
 
 def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Instant, ids: IdGenerator) -> Transaction:
@@ -207,35 +227,35 @@ def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Ins
             )
     stored = view.volumes.get_by_name(name)
     volume = cancel_move(stored or Volume(name, created_at=now))
-    replaced = [home for home in volume.homes if home.node_id not in chosen and not home.is_extra]
-    homes = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
-    after = volume if homes == volume.homes else replace_primaries(volume, homes)
+    replaced = [primary for primary in volume.homes if primary.node_id not in chosen and not primary.is_extra]
+    primaries = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
+    after = volume if primaries == volume.homes else replace_primaries(volume, primaries)
     return (*build_volume_transaction(stored, after), *_cancel_other_moves(view, [name], chosen))
 
 
 def _build_declared_primary(
     view: StoreView, volume: Volume, node: Node, replaced_primaries: Sequence[VolumePrimary], ids: IdGenerator
 ) -> VolumePrimary:
-    current = next((home for home in volume.homes if home.node_id == node.id), None)
+    current = next((primary for primary in volume.homes if primary.node_id == node.id), None)
     if current is not None and find_volume_problem(view, volume, only_on=current) is None:
         return evolve(current, is_extra=False)
-    home, mounted = VolumePrimary(node.id, format_node_name(view, node.id)), find_directory(volume, node.id)
+    primary, mounted = VolumePrimary(node.id, format_node_name(view, node.id)), find_directory(volume, node.id)
     if _has_only_old_data(view, volume, node):
-        text = f"node {home.hostname} has only a replica or superseded data of volume {volume.name}"
+        text = f"node {primary.hostname} has only a replica or superseded data of volume {volume.name}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": format_promotion_advice(volume.name)})
     if node.description.version < VOLUME_GENERATIONS_VERSION or not do_managers_support_version(
         view, VOLUME_GENERATIONS_VERSION
     ):
-        return home
+        return primary
     if mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE:
-        return home
+        return primary
     replaced_primaries = [*replaced_primaries, *filter(None, [current])]
     if mounted is None or mounted.marker.role is not DirectoryRole.PRIMARY:
         generation = derive_promoted_generation(volume, replaced_primaries, None, "", ids.new())
-        return evolve(home, generation=generation, promotion=VolumePromotion(PromotionSource.NEW))
+        return evolve(primary, generation=generation, promotion=VolumePromotion(PromotionSource.NEW))
     generation = derive_promoted_generation(volume, replaced_primaries, mounted, "", ids.new())
     return evolve(
-        home, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=mounted.token)
+        primary, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=mounted.token)
     )
 
 
@@ -254,30 +274,36 @@ def _has_only_old_data(view: StoreView, volume: Volume, node: Node) -> bool:
     if mounted is not None and not mounted.is_empty:
         return mounted.marker.role is DirectoryRole.SUPERSEDED
     if has_reported_directories(node):
-        return any(one.node_id == node.id and not one.is_mounted_path for one in volume.directories)
-    return any((holder := find_data_node(view, one)) is not None and holder.id == node.id for one in volume.copies.lost)
+        return any(directory.node_id == node.id and not directory.is_mounted_path for directory in volume.directories)
+    return any(
+        (holder := find_data_node(view, lost)) is not None and holder.id == node.id for lost in volume.copies.lost
+    )
 
 
 def prune_directories(
     view: StoreView, volume: Volume, request: PruneDirectoriesParameters
 ) -> tuple[tuple[DirectoryView, ...], Transaction]:
     """Return the directories to delete, and the transaction that requests their deletion."""
-    if why := find_prune_obstacle(view, volume):
-        raise SwarmError(ErrorCode.PRECONDITION, f"cannot prune volume {volume.name} now: {why}")
+    if reason := find_prune_obstacle(view, volume):
+        raise SwarmError(ErrorCode.PRECONDITION, f"cannot prune volume {volume.name} now: {reason}")
     if request.directories:
         chosen = [_find_directory_by_id(view, volume, id) for id in dict.fromkeys(request.directories)]
         for directory in chosen:
-            if why := find_reason_to_keep(volume, directory):
-                raise SwarmError(ErrorCode.PRECONDITION, f"directory {format_directory_id(view, directory)} {why}")
+            if reason := find_reason_to_keep(volume, directory):
+                raise SwarmError(ErrorCode.PRECONDITION, f"directory {format_directory_id(view, directory)} {reason}")
     else:
         chosen = find_obsolete_directories(volume)
     added = {
-        (one.node_id, one.location): DirectoryDeletion(one.node_id, one.location, one.token, bool(request.directories))
-        for one in chosen
+        (directory.node_id, directory.location): DirectoryDeletion(
+            directory.node_id, directory.location, directory.token, bool(request.directories)
+        )
+        for directory in chosen
     }
-    earlier = [one for one in volume.deletions if (one.node_id, one.location) not in added]
+    earlier = [deletion for deletion in volume.deletions if (deletion.node_id, deletion.location) not in added]
     after = volume if request.is_dry_run else evolve(volume, deletions=(*earlier, *added.values()))
-    return tuple([describe_directory(view, after, one) for one in chosen]), build_volume_transaction(volume, after)
+    return tuple([describe_directory(view, after, directory) for directory in chosen]), build_volume_transaction(
+        volume, after
+    )
 
 
 def check_primaries(
@@ -287,15 +313,17 @@ def check_primaries(
 
     Primary directories that have no generation are not checked.
     """
-    for home in volume.homes:
-        mounted = [one for one in scanned_directories.get(home.node_id, ()) if one.is_mounted_path]
-        if home.generation is not None and not any(is_primary_of(one, home.generation) for one in mounted):
-            why = (
+    for primary in volume.homes:
+        mounted = [directory for directory in scanned_directories.get(primary.node_id, ()) if directory.is_mounted_path]
+        if primary.generation is not None and not any(
+            is_primary_of(directory, primary.generation) for directory in mounted
+        ):
+            reason = (
                 "no longer has the primary directory"
-                if home.node_id in scanned_directories
+                if primary.node_id in scanned_directories
                 else "does not confirm that it has the primary directory"
             )
-            text = f"cannot prune volume {volume.name} now: node {format_node_name(view, home.node_id)} {why}"
+            text = f"cannot prune volume {volume.name} now: node {format_node_name(view, primary.node_id)} {reason}"
             raise SwarmError(
                 ErrorCode.PRECONDITION,
                 text,

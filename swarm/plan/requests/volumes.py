@@ -49,8 +49,8 @@ def list_volume_views(view: StoreView) -> tuple[VolumeView, ...]:
 
 def find_volume_view(view: StoreView, name: str) -> VolumeView:
     """Return the view of the named volume, preferring a CSI volume over a local one. Raises NOT_FOUND if there is none."""
-    made = view.volumes.of_drivers.get_by_name(name)
-    return find_local_volume_view(view, name) if made is None else build_csi_volume_view(view, made)
+    csi_volume = view.volumes.of_drivers.get_by_name(name)
+    return find_local_volume_view(view, name) if csi_volume is None else build_csi_volume_view(view, csi_volume)
 
 
 def find_local_volume_view(view: StoreView, name: str) -> VolumeView:
@@ -60,7 +60,7 @@ def find_local_volume_view(view: StoreView, name: str) -> VolumeView:
 
 def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
     """Describe a local volume with its primary nodes, consumers, current move and problems."""
-    homes = [_format_primary_node(view, home) for home in volume.homes]
+    primary_nodes = [_format_primary_node(view, primary) for primary in volume.homes]
     services, move = find_potential_consumers(view, _find_consumer_revisions(view, volume.name)), ""
     if volume.move is not None:
         step = volume.move.step.value if not volume.move.error else f"{volume.move.step.value}, {volume.move.error}"
@@ -68,7 +68,7 @@ def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
     problem = find_volume_problem(view, volume) or find_departed_node_problem(view, volume) or VolumeProblem("")
     return VolumeView(
         volume,
-        tuple(homes),
+        tuple(primary_nodes),
         tuple(services),
         move,
         find_replication_error(view, volume),
@@ -80,11 +80,11 @@ def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
 
 def find_volume(view: StoreView, name: str) -> Volume:
     """Return the local volume with this name. Raises NOT_FOUND if there is none."""
-    found = view.volumes.get_by_name(name)
-    if found is None or found.is_unlisted:
+    volume = view.volumes.get_by_name(name)
+    if volume is None or volume.is_unlisted:
         hint = "list volumes with `swarm volume ls`; a volume is listed once a task has used it"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume {quote_input(name)}", {"hint": hint})
-    return found
+    return volume
 
 
 def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids: IdGenerator) -> Transaction:
@@ -96,15 +96,15 @@ def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids:
     volume, target = find_volume(view, name), find_node(view, target_node)
     colocated = find_colocated_volumes(view, volume)
     if volume.nodes == [target.id]:
-        return tuple([Update(cancel_move(one)) for one in colocated if one.move is not None])
+        return tuple([Update(cancel_move(member)) for member in colocated if member.move is not None])
     if volume.move is not None and volume.move.target == target.id:
         return ()
     if group := fail_over_to_node(view, volume, target, now, ids):
         return group
-    problem = next(filter(None, (check_move_source(view, one) for one in colocated)), "")
+    problem = next(filter(None, (check_move_source(view, member) for member in colocated)), "")
     if problem := problem or MoveTargets(view).check(colocated, target.id):
         raise SwarmError(ErrorCode.PRECONDITION, problem)
-    return tuple([Update(start_move(view, cancel_move(one), target.id, now, ids)) for one in colocated])
+    return tuple([Update(start_move(view, cancel_move(member), target.id, now, ids)) for member in colocated])
 
 
 def remove_volumes(
@@ -115,20 +115,20 @@ def remove_volumes(
     For a local volume, only the cluster's record is removed. A CSI volume is also deleted by its plugin, unless `force`
     is set.
     """
-    found = [find_volume_view(view, name) for name in dict.fromkeys(names)]
-    used = [one for one in found if one.services]
+    volume_views = [find_volume_view(view, name) for name in dict.fromkeys(names)]
+    used = [entry for entry in volume_views if entry.services]
     if used:
         text = "; ".join(f"volume {entry.volume.name} is used by {', '.join(entry.services)}" for entry in used)
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "remove the services or their mounts first"})
     changes: list[Change] = []
-    for one in found:
-        made = view.volumes.of_drivers.get_by_name(one.volume.name)
+    for entry in volume_views:
+        csi_volume = view.volumes.of_drivers.get_by_name(entry.volume.name)
         changes += (
-            build_volume_transaction(one.volume, _mark_volume_unlisted(one.volume))
-            if made is None
-            else [build_csi_volume_removal(made, force)]
+            build_volume_transaction(entry.volume, _mark_volume_unlisted(entry.volume))
+            if csi_volume is None
+            else [build_csi_volume_removal(csi_volume, force)]
         )
-    return tuple(found), tuple(changes)
+    return tuple(volume_views), tuple(changes)
 
 
 def _mark_volume_unlisted(volume: Volume) -> Volume:
@@ -137,7 +137,7 @@ def _mark_volume_unlisted(volume: Volume) -> Volume:
 
     The directories are kept so that a later service does not start on leftover data.
     """
-    ids = [home.generation.volume_id for home in volume.homes if home.generation is not None]
+    ids = [primary.generation.volume_id for primary in volume.homes if primary.generation is not None]
     return Volume(
         volume.name,
         created_at=volume.created_at,
@@ -162,10 +162,12 @@ def _format_primary_node(view: StoreView, primary: VolumePrimary) -> str:
 
 def _find_consumer_revisions(view: StoreView, name: str) -> list[Revision]:
     """Return the revisions that mount the volume, directly or through a name template."""
-    found = list(view.volumes.get_consumers(name))
+    revisions = list(view.volumes.get_consumers(name))
     for source in view.volumes.get_templates():
-        found += [it for it in view.volumes.get_consumers(source) if _mounts_volume(view, it, name)]
-    return found
+        revisions += [
+            revision for revision in view.volumes.get_consumers(source) if _mounts_volume(view, revision, name)
+        ]
+    return revisions
 
 
 def _mounts_volume(view: StoreView, revision: Revision, name: str) -> bool:
@@ -185,13 +187,17 @@ def set_replication_rule(view: StoreView, request: SetReplicationParameters, now
     if rule.on_loss is FailoverPolicy.COPY:
         _require_at_most_one(view, request.name)
     volume = evolve(volume, copies=evolve(volume.copies, rule=rule))
-    others = [one for one in find_volume_group(view, volume) if one.name != volume.name]
+    others = [member for member in find_volume_group(view, volume) if member.name != volume.name]
     if merge_replication_rules([volume, *others]).count:
         return build_volume_transaction(stored, volume)
     # Replicas that are no longer refreshed must not be used for a failover. `volume promote` can still choose them.
-    released = [(stored, volume), *((one, one) for one in others)]
+    released = [(stored, volume), *((other, other) for other in others)]
     return tuple(
-        [change for before, one in released for change in build_volume_transaction(before, _release_replicas(one))]
+        [
+            change
+            for before, member in released
+            for change in build_volume_transaction(before, _release_replicas(member))
+        ]
     )
 
 

@@ -116,8 +116,8 @@ def record_volume_claims(
         claims.setdefault(volume.name, set()).add(node_id)
     owner = make_volume_owner(spec, task.slot, node_id)
     for source in find_csi_mounts(spec):
-        if (made := view.volumes.of_drivers.resolve_source(source, owner)) is not None:
-            claims.setdefault(make_claim_key(made.id), set()).add(node_id)
+        if (csi_volume := view.volumes.of_drivers.resolve_source(source, owner)) is not None:
+            claims.setdefault(make_claim_key(csi_volume.id), set()).add(node_id)
 
 
 def describe_affinity_failure(
@@ -125,15 +125,17 @@ def describe_affinity_failure(
 ) -> str:
     """Describe where the volumes are and why the tasks cannot run there, as in `volume pgdata is on w1, which is drained`."""
     anywhere = evolve(demand, need=evolve(demand.need, stay=None))
-    found: list[str] = []
+    reasons: list[str] = []
     for id in sorted(affinity.nodes):
-        room = node_set.get(id)
-        if room is None:
+        capacity = node_set.get(id)
+        if capacity is None:
             continue
         replicas = view.get_node_usage(id).active_by_service.get(service.id, 0)
-        failed = find_first_failure(anywhere, room, replicas)
+        failed = find_first_failure(anywhere, capacity, replicas)
         if failed is not None:
-            found.append(f"{format_node_name(view, id)} {describe_filter_failure(failed, anywhere, room, replicas)}")
-    if len(found) == 1:
-        return f"{affinity.text}, which {found[0].partition(' ')[2]}"
-    return f"{affinity.text}: {'; '.join(found)}" if found else affinity.text
+            reasons.append(
+                f"{format_node_name(view, id)} {describe_filter_failure(failed, anywhere, capacity, replicas)}"
+            )
+    if len(reasons) == 1:
+        return f"{affinity.text}, which {reasons[0].partition(' ')[2]}"
+    return f"{affinity.text}: {'; '.join(reasons)}" if reasons else affinity.text

@@ -33,18 +33,18 @@ class NodeCapacity:
 
     def load(self, node: Node, usage: NodeUsage) -> None:
         """Reload the node's state from the store, discarding all claims."""
-        present = node.description.resources
-        cpus_used, memory_used, held = usage.nano_cpus, usage.memory_bytes, usage.host_ports
+        total = node.description.resources
+        cpus_used, memory_used, used_ports = usage.nano_cpus, usage.memory_bytes, usage.host_ports
         self.node = node
         self.active = usage.active_tasks
-        self.nano_cpus = present.nano_cpus - cpus_used
-        self.memory_bytes = present.memory_bytes - memory_used
+        self.nano_cpus = total.nano_cpus - cpus_used
+        self.memory_bytes = total.memory_bytes - memory_used
         self.generic: generic_resources.FreeGenericResources = (
-            generic_resources.compute_free_resources(present.generic, usage.generic_amounts, usage.generic_items)
-            if present.generic
+            generic_resources.compute_free_resources(total.generic, usage.generic_amounts, usage.generic_items)
+            if total.generic
             else _NO_GENERIC_RESOURCES
         )
-        self.ports: Collection[HostPort] = frozenset(held) if held else _NO_HOST_PORTS
+        self.ports: Collection[HostPort] = frozenset(used_ports) if used_ports else _NO_HOST_PORTS
         if cpus_used or memory_used:
             self.key = self._compute_load_key()
         else:
@@ -71,13 +71,13 @@ class NodeCapacity:
         self.memory_bytes += requirements.memory_bytes
         self.ports = frozenset(self.ports).difference(ports)
         for resource in claimed:
-            found = self.generic.get(resource.kind, 0)
-            self.generic[resource.kind] = found + resource.amount if isinstance(found, int) else found + resource.items
+            free = self.generic.get(resource.kind, 0)
+            self.generic[resource.kind] = free + resource.amount if isinstance(free, int) else free + resource.items
 
     def _compute_load_key(self) -> int:
-        present = self.node.description.resources
+        total = self.node.description.resources
         share = max(
-            compute_used_share(present.nano_cpus - self.nano_cpus, present.nano_cpus),
-            compute_used_share(present.memory_bytes - self.memory_bytes, present.memory_bytes),
+            compute_used_share(total.nano_cpus - self.nano_cpus, total.nano_cpus),
+            compute_used_share(total.memory_bytes - self.memory_bytes, total.memory_bytes),
         )
         return pack_load_key(self.index, self.active, share)

@@ -96,8 +96,8 @@ class ConstraintEnforcer:
             node = None if key in memory.aside else view.node(NodeId(key))
             if node is not None and node.spec.availability is Availability.ACTIVE:
                 with working_on(key):
-                    found = find_unfit_tasks(node, view, memory.aside)
-                groups += [(make_rejection(task, error, now, get_strictest_spec(view, task)),) for task, error in found]
+                    unfit = find_unfit_tasks(node, view, memory.aside)
+                groups += [(make_rejection(task, error, now, get_strictest_spec(view, task)),) for task, error in unfit]
             if key in memory.changed:
                 until = memory.changed[key] = min(memory.changed[key], Instant(now + PLACEMENT_RACE_WINDOW_S))
                 if until <= now:
@@ -120,8 +120,8 @@ def find_unfit_tasks(node: Node, view: StoreView, quarantined_ids: Collection[st
             judged.append(task)
     # Tasks of the same age are ordered by id, so that every leader gets the same order.
     tasks = sorted(judged, key=_get_creation_order)
-    room = _RemainingResources(node)
-    found: list[tuple[Task, str]] = []
+    remaining = _RemainingResources(node)
+    unfit: list[tuple[Task, str]] = []
     for task in tasks:
         spec = view.spec_of(task)
         if spec is None:
@@ -129,10 +129,10 @@ def find_unfit_tasks(node: Node, view: StoreView, quarantined_ids: Collection[st
         with working_on(task.service_id):
             error = _describe_unmet_constraints(task, spec, node, view)
             if not error and task.status.state >= TaskState.ASSIGNED:
-                error = room.reserve(task, spec)
+                error = remaining.reserve(task, spec)
         if error:
-            found.append((task, error))
-    return found
+            unfit.append((task, error))
+    return unfit
 
 
 def _has_node_requirements(task: Task, view: StoreView) -> bool:
@@ -177,12 +177,12 @@ class _RemainingResources:
     """A node's resources minus the reservations of the tasks examined so far."""
 
     def __init__(self, node: Node) -> None:
-        present = node.description.resources
-        self._is_known = bool(present.nano_cpus or present.memory_bytes)
+        total = node.description.resources
+        self._is_known = bool(total.nano_cpus or total.memory_bytes)
         """Whether the node's resources are known. False on a newly started node until its engine has reported them."""
-        self._nano_cpus = present.nano_cpus
-        self._memory_bytes = present.memory_bytes
-        self._generic = generic_resources.compute_free_resources(present.generic, {}, {})
+        self._nano_cpus = total.nano_cpus
+        self._memory_bytes = total.memory_bytes
+        self._generic = generic_resources.compute_free_resources(total.generic, {}, {})
 
     def reserve(self, task: Task, spec: ServiceSpec) -> str:
         """Subtract a task's reservations and return an empty string.
@@ -191,24 +191,24 @@ class _RemainingResources:
         """
         if not self._is_known:
             return ""
-        wanted = spec.task.resources.reservations
-        if wanted.memory_bytes > max(0, self._memory_bytes):
-            left = format_size(max(0, self._memory_bytes))
+        reservations = spec.task.resources.reservations
+        if reservations.memory_bytes > max(0, self._memory_bytes):
+            free = format_size(max(0, self._memory_bytes))
             return (
-                f"the node no longer has the {format_size(wanted.memory_bytes)} of memory that the task "
-                f"reserves; only {left} left"
+                f"the node no longer has the {format_size(reservations.memory_bytes)} of memory that the task "
+                f"reserves; only {free} left"
             )
-        if wanted.nano_cpus > max(0, self._nano_cpus):
-            left = format_cores(max(0, self._nano_cpus))
+        if reservations.nano_cpus > max(0, self._nano_cpus):
+            free = format_cores(max(0, self._nano_cpus))
             return (
-                f"the node no longer has the {format_cores(wanted.nano_cpus)} CPU that the task reserves; only "
-                f"{left} left"
+                f"the node no longer has the {format_cores(reservations.nano_cpus)} CPU that the task reserves; only "
+                f"{free} left"
             )
         missing = generic_resources.deduct_claims_or_find_missing(task.generic, self._generic)
         if missing is not None:
             return f"the node no longer has the {generic_resources.to_text((missing,))} that was allocated to the task"
-        self._memory_bytes -= wanted.memory_bytes
-        self._nano_cpus -= wanted.nano_cpus
+        self._memory_bytes -= reservations.memory_bytes
+        self._nano_cpus -= reservations.nano_cpus
         return ""
 
 

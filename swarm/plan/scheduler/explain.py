@@ -92,12 +92,12 @@ def explain_pending_task(view: StoreView, task: Task) -> PendingExplanation | No
     if spec is None:
         return None
     service = view.service(task.service_id)
-    stay = None
+    affinity = None
     if service is not None and not task.node_id:
-        ((_, stay),) = group_by_affinity(view, service, spec, [task], {})
-    found = explain_spec_placement(view, spec, task.service_id, task.node_id, stay)
-    stands_in_the_way = found.change and _suggest_stop_first(view, task, spec)
-    return evolve(found, change=stands_in_the_way) if stands_in_the_way else found
+        ((_, affinity),) = group_by_affinity(view, service, spec, [task], {})
+    explanation = explain_spec_placement(view, spec, task.service_id, task.node_id, affinity)
+    suggestion = explanation.change and _suggest_stop_first(view, task, spec)
+    return evolve(explanation, change=suggestion) if suggestion else explanation
 
 
 def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
@@ -112,13 +112,13 @@ def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
     for old in view.slots_of_service(task.service_id).get(task.slot, ()):
         if old.id == task.id or not old.is_live or task.node_id not in ("", old.node_id):
             continue
-        node, held = view.node(old.node_id), view.spec_of(old)
-        if node is None or held is None:
+        node, old_spec = view.node(old.node_id), view.spec_of(old)
+        if node is None or old_spec is None:
             continue
         usage = view.get_node_usage(node.id)
-        room, before = NodeCapacity(0, node, usage), build_placement_demand(held, view.networks)
-        room.release(before.need, before.ports, old.generic)
-        if not list_failed_filters(demand, room, usage.active_by_service.get(service.id, 1) - 1):
+        capacity, before = NodeCapacity(0, node, usage), build_placement_demand(old_spec, view.networks)
+        capacity.release(before.need, before.ports, old.generic)
+        if not list_failed_filters(demand, capacity, usage.active_by_service.get(service.id, 1) - 1):
             status = service.update_status
             back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
             flag = f"--{'rollback' if back else 'update'}-order stop-first"
@@ -152,15 +152,15 @@ def explain_spec_placement(
     verdicts: list[NodeEvaluation] = []
     for order, node in enumerate(nodes):
         usage = view.get_node_usage(node.id)
-        room = NodeCapacity(order, node, usage)
+        capacity = NodeCapacity(order, node, usage)
         replicas = 0 if service_id is None else usage.active_by_service.get(service_id, 0)
         host = format_node_name(view, node.id)
-        failed = list_failed_filters(demand, room, replicas)
+        failed = list_failed_filters(demand, capacity, replicas)
         obstacles = tuple(
             FilterObstacle(
                 name.label,
-                describe_filter_failure(name, demand, room, replicas),
-                *_suggest_remedy(name, demand, spec, room, host),
+                describe_filter_failure(name, demand, capacity, replicas),
+                *_suggest_remedy(name, demand, spec, capacity, host),
             )
             for name in failed
         )
@@ -170,7 +170,7 @@ def explain_spec_placement(
 
 
 def _compute_total_cost(evaluation: NodeEvaluation) -> int:
-    return sum(each.cost for each in evaluation.obstacles)
+    return sum(obstacle.cost for obstacle in evaluation.obstacles)
 
 
 def _describe_smallest_change(evaluations: list[NodeEvaluation], demand: PlacementDemand, node_id: NodeId) -> str:
@@ -183,10 +183,10 @@ def _describe_smallest_change(evaluations: list[NodeEvaluation], demand: Placeme
         return ""
     if _compute_total_cost(nearest) >= NEW_NODE_COST and not node_id:
         return _describe_node_to_add(demand)
-    remedies = " and ".join(dict.fromkeys(each.remedy for each in nearest.obstacles))
-    equal = sum(1 for each in evaluations if [o.text for o in each.obstacles] == [o.text for o in nearest.obstacles])
+    remedies = " and ".join(dict.fromkeys(obstacle.remedy for obstacle in nearest.obstacles))
+    equal = sum(1 for other in evaluations if [o.text for o in other.obstacles] == [o.text for o in nearest.obstacles])
     others = f" (and {pluralize(equal - 1, 'more node')})" if equal > 1 else ""
-    return f"node {nearest.hostname} {'; '.join(each.text for each in nearest.obstacles)}: {remedies}{others}"
+    return f"node {nearest.hostname} {'; '.join(obstacle.text for obstacle in nearest.obstacles)}: {remedies}{others}"
 
 
 def _describe_node_to_add(demand: PlacementDemand) -> str:
@@ -224,7 +224,8 @@ def _suggest_remedy(
             if demand.need.unreadable:
                 return "correct the constraint", 4
             fixes = [
-                _suggest_constraint_remedy(each, spec, host) for each in demand.need.matcher.find_unsatisfied(node)
+                _suggest_constraint_remedy(constraint, spec, host)
+                for constraint in demand.need.matcher.find_unsatisfied(node)
             ]
             return " and ".join(text for text, _ in fixes), sum(cost for _, cost in fixes)
         case Filter.PLATFORM:
@@ -325,12 +326,12 @@ def _suggest_resource_remedy(demand: PlacementDemand, spec: ServiceSpec, capacit
             cost += 100
     for request in need.generic:
         if not generic_resources.has_enough_resources(capacity.generic, (request,)):
-            left = generic_resources.get_free_amount(capacity.generic, request.kind)
-            if request.items or left == 0:
+            free = generic_resources.get_free_amount(capacity.generic, request.kind)
+            if request.items or free == 0:
                 fixes.append(f"free {request.kind} on the node or add a node with {request.kind}={request.amount}")
                 cost += 100
             else:
-                flags.append(f"--generic-resource-add {quote(f'{request.kind}={left}')}")
+                flags.append(f"--generic-resource-add {quote(f'{request.kind}={free}')}")
                 cost += 3
     if flags:
         fixes.append(_format_update_command(spec, *flags))

@@ -36,8 +36,8 @@ class RecentFailures:
         tasks = self.by_group.setdefault(group, {}).setdefault(task.node_id, {})
         if task.id in tasks:
             return
-        at = tasks[task.id] = Instant(task.status.applied_at or task.status.at)
-        heappush(self._order, (at, group, task.node_id, task.id))
+        failed_at = tasks[task.id] = Instant(task.status.applied_at or task.status.at)
+        heappush(self._order, (failed_at, group, task.node_id, task.id))
         if len(self._order) > TRACKED_FAILURES_MAX:
             self._forget_oldest()
 
@@ -45,8 +45,8 @@ class RecentFailures:
         """Drop failures older than `FAILURE_WINDOW_S`. Return the nodes that may no longer be faulty for some group."""
         cured: list[NodeId] = []
         while self._order:
-            at, group, node_id, _ = self._order[0]
-            if at > now - FAILURE_WINDOW_S:
+            failed_at, group, node_id, _ = self._order[0]
+            if failed_at > now - FAILURE_WINDOW_S:
                 break
             before = len(self.by_group[group][node_id])
             self._forget_oldest()

@@ -91,13 +91,13 @@ def is_available_for(requirements: NodeRequirements, node: Node) -> bool:
     """
     if is_ready(node):
         return True
-    stay, is_drained = requirements.stay, node.spec.availability is Availability.DRAIN
+    affinity, is_drained = requirements.stay, node.spec.availability is Availability.DRAIN
     return (
-        stay is not None
-        and stay.allows_drained
+        affinity is not None
+        and affinity.allows_drained
         and is_drained
         and node.status.state is _READY
-        and node.id in stay.nodes
+        and node.id in affinity.nodes
     )
 
 
@@ -121,7 +121,7 @@ def find_static_failure(requirements: NodeRequirements, node: Node) -> Filter | 
         return Filter.CONSTRAINTS
     description = node.description
     if requirements.platforms and not any(
-        _has_platform(wanted, description.platform) for wanted in requirements.platforms
+        _has_platform(platform, description.platform) for platform in requirements.platforms
     ):
         return Filter.PLATFORM
     if requirements.runtime not in description.executors:
@@ -265,10 +265,10 @@ def list_missing_plugins(requirements: NodeRequirements, description: NodeDescri
     if not description.engine_version and not description.plugins:
         return ()
     have = {(kind.lower(), name) for kind, name in description.plugins}
-    wanted = [("volume", driver) for driver in requirements.volume_drivers]
+    required = [("volume", driver) for driver in requirements.volume_drivers]
     if requirements.log_driver and any(kind == "log" for kind, _ in have):
-        wanted.append(("log", requirements.log_driver))
-    return tuple(pair for pair in wanted if pair not in have and (pair[0], f"{pair[1]}:latest") not in have)
+        required.append(("log", requirements.log_driver))
+    return tuple(pair for pair in required if pair not in have and (pair[0], f"{pair[1]}:latest") not in have)
 
 
 # --- messages that summarize many nodes ----------------------------------------------------------------------------
@@ -320,9 +320,9 @@ def describe_filter_failure(
         case Filter.CONSTRAINTS:
             return need.unreadable or "; ".join(f"needs {c.text}" for c in need.matcher.find_unsatisfied(node))
         case Filter.PLATFORM:
-            wanted = format_platforms(need)
-            present = node.description.platform
-            return f"needs platform {wanted}, but is {present.os or 'unknown'}/{present.architecture or 'unknown'}"
+            required = format_platforms(need)
+            actual = node.description.platform
+            return f"needs platform {required}, but is {actual.os or 'unknown'}/{actual.architecture or 'unknown'}"
         case Filter.RUNTIME:
             return f"has no {need.runtime} executor (has {', '.join(node.description.executors) or 'none'})"
         case Filter.PLUGINS:
@@ -345,17 +345,19 @@ def describe_filter_failure(
         case Filter.RESOURCES:
             return "; ".join(_describe_shortages(need, capacity))
         case Filter.HOST_PORTS:
-            taken = [
+            conflicts = [
                 f"{number}/{protocol}" for protocol, number in demand.ports if (protocol, number) in capacity.ports
             ]
-            return f"already has host port {', '.join(taken)} in use"
+            return f"already has host port {', '.join(conflicts)} in use"
         case Filter.MAX_REPLICAS:
             return f"already runs {pluralize(replicas, 'replica')}, and the limit per node is {demand.max_replicas}"
 
 
 def format_platforms(requirements: NodeRequirements) -> str:
     """Format the required platforms, as in `linux/arm64 or linux/any`."""
-    return " or ".join(f"{each.os or 'any'}/{each.architecture or 'any'}" for each in requirements.platforms)
+    return " or ".join(
+        f"{platform.os or 'any'}/{platform.architecture or 'any'}" for platform in requirements.platforms
+    )
 
 
 def _describe_not_ready(node: Node) -> str:
@@ -375,8 +377,8 @@ def _describe_network_failure(requirements: NodeRequirements, node: Node) -> str
 
 
 def _append_plugin_reason(text: str, node: Node, plugin: tuple[str, str]) -> str:
-    why = get_missing_plugin_reason(node.description, plugin)
-    return f"{text}: {why}" if why else text
+    reason = get_missing_plugin_reason(node.description, plugin)
+    return f"{text}: {reason}" if reason else text
 
 
 def _describe_mesh_failure(node: Node) -> str:
@@ -386,19 +388,19 @@ def _describe_mesh_failure(node: Node) -> str:
 
 
 def _describe_shortages(requirements: NodeRequirements, capacity: NodeCapacity) -> list[str]:
-    found: list[str] = []
+    shortages: list[str] = []
     if requirements.nano_cpus and requirements.nano_cpus > capacity.nano_cpus:
-        found.append(
+        shortages.append(
             f"needs {format_cores(requirements.nano_cpus)} CPU, {format_cores(max(0, capacity.nano_cpus))} free"
         )
     if requirements.memory_bytes and requirements.memory_bytes > capacity.memory_bytes:
-        found.append(
+        shortages.append(
             f"needs {format_size(requirements.memory_bytes)} of memory, {format_size(max(0, capacity.memory_bytes))} free"
         )
     for request in requirements.generic:
-        left = generic_resources.get_free_amount(capacity.generic, request.kind)
+        free = generic_resources.get_free_amount(capacity.generic, request.kind)
         if request.items:
-            found.append(f"requests named {request.kind} items, but only amounts can be requested")
-        elif request.amount > left or request.kind not in capacity.generic:
-            found.append(f"needs {request.amount} {request.kind}, {left} free")
-    return found
+            shortages.append(f"requests named {request.kind} items, but only amounts can be requested")
+        elif request.amount > free or request.kind not in capacity.generic:
+            shortages.append(f"needs {request.amount} {request.kind}, {free} free")
+    return shortages

@@ -44,11 +44,11 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
     if has_node_affinity(view, revision.spec):
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
     demand = memory.get_demand(revision.spec, view)
-    found = _get_candidate_pool(scheduler_run, key, group, demand)
-    if found is None:
+    candidates = _get_candidate_pool(scheduler_run, key, group, demand)
+    if candidates is None:
         return False
-    pool, standing = found
-    pour = GroupPlacer(pool, demand, standing)
+    pool, node_counts = candidates
+    pour = GroupPlacer(pool, demand, node_counts)
     everything = _place_pending_tasks(scheduler_run, group, pour)
     pour.close()
     if not everything:
@@ -74,24 +74,24 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
         group.scan = AffinityScan(dict.fromkeys(group.list_next_tasks(len(group.tasks))), memory.wakeups, may_explain)
     scan = group.scan
     memory.blocked[key] = None  # so that events which free a node cause a wakeup during the scan
-    standing = _load_group_counts(scheduler_run, group)
-    standing.set_faults(memory.find_faulty_nodes(key, group, view, scheduler_run.now), memory.fleet)
+    node_counts = _load_group_counts(scheduler_run, group)
+    node_counts.set_faults(memory.find_faulty_nodes(key, group, view, scheduler_run.now), memory.fleet)
     ids = list(islice(scan.left, scheduler_run.changes_left))
     waiting = _filter_pending_tasks(scheduler_run, group, [id for id in ids if id in group.tasks])
     for id in {*ids} - {task.id for task in waiting}:
         del scan.left[id]
-    for tasks, stay in group_by_affinity(view, service, spec, waiting, scheduler_run.claims):
-        pour = _prepare_placer(scheduler_run, memory.get_demand(spec, view), stay, standing)
+    for tasks, affinity in group_by_affinity(view, service, spec, waiting, scheduler_run.claims):
+        pour = _prepare_placer(scheduler_run, memory.get_demand(spec, view), affinity, node_counts)
         if pour is None:
             return False
         placed = _assign_tasks(scheduler_run, group, tasks, pour)
         for task in tasks[:placed]:
             record_volume_claims(view, scheduler_run.claims, service, spec, task, memory.in_flight[task.id])
         if placed < len(tasks) and scan.may_explain:
-            blocked = () if stay else report.summarize_blocked_nodes(pour)
+            blocked = () if affinity else report.summarize_blocked_nodes(pour)
             error = (
-                describe_affinity_failure(view, stay, pour.demand, memory.fleet, service)
-                if stay
+                describe_affinity_failure(view, affinity, pour.demand, memory.fleet, service)
+                if affinity
                 else format_no_node_error(blocked)
             )
             for task in tasks[placed:]:
@@ -157,16 +157,16 @@ def _get_candidate_pool(
     faults = memory.find_faulty_nodes(key, group, view, scheduler_run.now)
     pool = memory.get_group_pool(key)
     if pool is None and _uses_shared_pool(scheduler_run, group):
-        pool, standing = memory.get_shared_pool(demand.need), _load_group_counts(scheduler_run, group)
+        pool, node_counts = memory.get_shared_pool(demand.need), _load_group_counts(scheduler_run, group)
     else:
         if pool is None:
             pool = memory.create_group_pool(key, demand, GroupNodeCounts(group.service_id))
         assert pool.group is not None, "a per-group pool must have its group set"
-        standing = pool.group
+        node_counts = pool.group
     # Set the faults before the pool catches up. Otherwise a node whose failures have expired would keep its low rank.
-    standing.set_faults(faults, memory.fleet)
+    node_counts.set_faults(faults, memory.fleet)
     scheduler_run.nodes_left -= pool.catch_up(view, scheduler_run.nodes_left)
-    return None if scheduler_run.nodes_left <= 0 else (pool, standing)
+    return None if scheduler_run.nodes_left <= 0 else (pool, node_counts)
 
 
 def _uses_shared_pool(scheduler_run: SchedulerRun, group: PendingGroup) -> bool:
@@ -181,15 +181,15 @@ def _uses_shared_pool(scheduler_run: SchedulerRun, group: PendingGroup) -> bool:
 
 def _load_group_counts(scheduler_run: SchedulerRun, group: PendingGroup) -> GroupNodeCounts:
     """Return the per-node task counts of a small service, found by reading its tasks."""
-    standing = GroupNodeCounts(group.service_id)
+    node_counts = GroupNodeCounts(group.service_id)
     if scheduler_run.view.count_tasks_of_service(group.service_id) > len(group.tasks):
         tasks = scheduler_run.view.tasks_of_service(group.service_id)
-        fleet = scheduler_run.memory.fleet
+        node_set = scheduler_run.memory.fleet
         for node_id in dict.fromkeys(task.node_id for task in tasks if task.node_id):
-            room = fleet.get(node_id)
-            if room is not None:
-                standing.load_count(room, scheduler_run.view)
-    return standing
+            capacity = node_set.get(node_id)
+            if capacity is not None:
+                node_counts.load_count(capacity, scheduler_run.view)
+    return node_counts
 
 
 def _place_pending_tasks(scheduler_run: SchedulerRun, group: PendingGroup, placer: GroupPlacer) -> bool:
@@ -222,8 +222,10 @@ def _assign_tasks(scheduler_run: SchedulerRun, group: PendingGroup, tasks: Seque
     """Assign these tasks to nodes, in order, until no node fits. Return the number of tasks assigned."""
     placed = report.PlacementReasons(placer.pool).get_reason
     choices = placer.claim_nodes(len(tasks))
-    for task, (room, replicas, active, claimed) in zip(tasks, choices, strict=False):
-        scheduler_run.assign(task, room.node.id, scheduler_run.assigned, claimed, placed(room, replicas, active))
+    for task, (capacity, replicas, active, claimed) in zip(tasks, choices, strict=False):
+        scheduler_run.assign(
+            task, capacity.node.id, scheduler_run.assigned, claimed, placed(capacity, replicas, active)
+        )
         group.drop(task.id)
     return len(choices)
 

@@ -168,10 +168,10 @@ class SchedulerMemory:
                 group.add(task)
                 continue
             key = self.add(task)
-            found = groups.get(key)
-            if found is not None:
+            entry = groups.get(key)
+            if entry is not None:
                 queue[key] = None
-            group = found if isinstance(found, PendingGroup) else None
+            group = entry if isinstance(entry, PendingGroup) else None
         return not to_load
 
     @property
@@ -195,11 +195,11 @@ class SchedulerMemory:
             self.preassigned[task.id] = None
             return task.id
         key = make_revision_key(task.service_id, task.revision)
-        found = self.groups.get(key)
-        if found is None:
+        entry = self.groups.get(key)
+        if entry is None:
             self.groups[key] = task.id
         else:
-            group = found if isinstance(found, PendingGroup) else self.get_group(key, task.service_id, task.revision)
+            group = entry if isinstance(entry, PendingGroup) else self.get_group(key, task.service_id, task.revision)
             group.add(task)
         return key
 
@@ -207,11 +207,11 @@ class SchedulerMemory:
         """Return the `PendingGroup` with this key. If the group is stored as a single task ID, convert it to a
         `PendingGroup` first.
         """
-        found = self.groups[key]
-        if isinstance(found, PendingGroup):
-            return found
+        entry = self.groups[key]
+        if isinstance(entry, PendingGroup):
+            return entry
         group = self.groups[key] = PendingGroup(service_id, revision)
-        group.tasks[found] = group.unexplained[found] = None
+        group.tasks[entry] = group.unexplained[entry] = None
         return group
 
     def enqueue(self, key: str) -> None:

@@ -68,7 +68,7 @@ class NodeSet:
 
     def iter_nodes(self) -> Iterable[NodeCapacity]:
         """Return an iterator over the capacity records of all existing nodes, in index order."""
-        return (room for room in self.rooms if room is not None)
+        return (capacity for capacity in self.rooms if capacity is not None)
 
     def mark_stale(self, id: NodeId) -> None:
         """Mark a changed node to be reloaded before the next placement."""
@@ -94,26 +94,26 @@ class NodeSet:
         return not touched
 
     def _reload_node(self, id: NodeId, view: StoreView) -> None:
-        node, room = None if id in self._aside else view.node(id), self._by_id.get(id)
-        if room is not None:
-            self._unindex_node(room)
+        node, capacity = None if id in self._aside else view.node(id), self._by_id.get(id)
+        if capacity is not None:
+            self._unindex_node(capacity)
         if node is None:
-            if room is not None:
+            if capacity is not None:
                 del self._by_id[id]
-                self.rooms[room.index] = None
-                self.log.append(room.index)
+                self.rooms[capacity.index] = None
+                self.log.append(capacity.index)
             return
-        if room is None:
-            room = self._by_id[id] = NodeCapacity(len(self.rooms), node, view.get_node_usage(id))
-            self.rooms.append(room)
+        if capacity is None:
+            capacity = self._by_id[id] = NodeCapacity(len(self.rooms), node, view.get_node_usage(id))
+            self.rooms.append(capacity)
         else:
-            room.load(node, view.get_node_usage(id))
+            capacity.load(node, view.get_node_usage(id))
         if is_ready(node):
             self.ready_count += 1
         if self._indexes:
             for index in self._indexes.values():
-                index.add(room)
-        self.log.append(room.index)
+                index.add(capacity)
+        self.log.append(capacity.index)
 
     def _unindex_node(self, capacity: NodeCapacity) -> None:
         """Remove the node's old state from the counts and indexes."""
@@ -129,7 +129,7 @@ class NodeSet:
         Return None if no constraint narrows the choice, in which case any node may fit.
         """
         if requirements.stay is not None:
-            return sorted(room.index for id in requirements.stay.nodes if (room := self.get(id)) is not None)
+            return sorted(capacity.index for id in requirements.stay.nodes if (capacity := self.get(id)) is not None)
         for constraint in requirements.matcher.constraints:
             if constraint.negated:
                 continue
@@ -141,8 +141,8 @@ class NodeSet:
                 if len(self._indexes) >= INDEXED_NODE_ATTRIBUTES_MAX:
                     continue
                 index = self._indexes[key] = _NodeAttributeIndex(_make_attribute_getter(key))
-                for room in self.iter_nodes():
-                    index.add(room)
+                for capacity in self.iter_nodes():
+                    index.add(capacity)
             return sorted(index.find_nodes(constraint.value))
         return None
 

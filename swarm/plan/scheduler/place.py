@@ -50,25 +50,25 @@ def pick_nodes_for_singletons(pool: NodePool, count: int) -> list[NodeChoice]:
         if stored.get(index) != entry:
             heappop(heap)
             continue
-        room = rooms[index]
-        assert room is not None, "a pool must catch up with the node set before it is used"
+        capacity = rooms[index]
+        assert capacity is not None, "a pool must catch up with the node set before it is used"
         # A claim made through another pool has worsened this node's rank, so reinsert it.
-        if room.key != entry:
-            heapreplace(heap, room.key)
-            stored[index] = room.key
+        if capacity.key != entry:
+            heapreplace(heap, capacity.key)
+            stored[index] = capacity.key
             continue
-        active = room.active
+        active = capacity.active
         if not reserves:  # inlined `NodeCapacity.claim` for a task without reservations
-            room.active, room.key = active + 1, entry + ONE_ACTIVE_TASK
-        elif has_resources(need, room):
-            claimed = room.claim(need, ())
+            capacity.active, capacity.key = active + 1, entry + ONE_ACTIVE_TASK
+        elif has_resources(need, capacity):
+            claimed = capacity.claim(need, ())
         else:
             heappop(heap)
             pool.reject(index, Filter.RESOURCES)
             continue
-        heapreplace(heap, room.key)
-        stored[index] = room.key
-        chosen.append((room, 0, active, claimed))
+        heapreplace(heap, capacity.key)
+        stored[index] = capacity.key
+        chosen.append((capacity, 0, active, claimed))
     return chosen
 
 
@@ -85,9 +85,9 @@ class SharedPoolPicker:
         self._group = group
         self._aside: dict[int, None] = {}
         self._marked = [
-            pack_rank(group.get_group_rank(index), room.key)
+            pack_rank(group.get_group_rank(index), capacity.key)
             for index in group.marked
-            if index in leaf.stored and (room := pool.fleet.rooms[index]) is not None
+            if index in leaf.stored and (capacity := pool.fleet.rooms[index]) is not None
         ]
         heapify(self._marked)
 
@@ -106,20 +106,20 @@ class SharedPoolPicker:
             if stored.get(index) != entry:
                 heappop(heap)
                 continue
-            room = rooms[index]
-            assert room is not None, "a pool must catch up with the node set before it is used"
-            if room.key != entry:
-                heapreplace(heap, room.key)
-                stored[index] = room.key
-            elif need.reserves and not has_resources(need, room):
+            capacity = rooms[index]
+            assert capacity is not None, "a pool must catch up with the node set before it is used"
+            if capacity.key != entry:
+                heapreplace(heap, capacity.key)
+                stored[index] = capacity.key
+            elif need.reserves and not has_resources(need, capacity):
                 heappop(heap)
                 self._pool.reject(index, Filter.RESOURCES)
-            elif index in counts or index in faults or (ports and not has_free_ports(ports, room)):
+            elif index in counts or index in faults or (ports and not has_free_ports(ports, capacity)):
                 # The node is a poor fit for this group only, so it is removed temporarily and put back by `close`.
                 heappop(heap)
                 self._aside[index] = None
             else:
-                return entry, room
+                return entry, capacity
         return None
 
     def _find_best_node_with_group_tasks(self) -> tuple[int, NodeCapacity] | None:
@@ -128,15 +128,15 @@ class SharedPoolPicker:
         while heap:
             entry = heap[0]
             index = entry & NODE_INDEX_MASK
-            room = rooms[index]
-            assert room is not None, "a pool must catch up with the node set before it is used"
-            present = pack_rank(self._group.get_group_rank(index), room.key)
-            if entry != present:
-                heapreplace(heap, present)
-            elif find_capacity_failure(self._demand, room, self._group.counts.get(index, 0)) is not None:
+            capacity = rooms[index]
+            assert capacity is not None, "a pool must catch up with the node set before it is used"
+            rank = pack_rank(self._group.get_group_rank(index), capacity.key)
+            if entry != rank:
+                heapreplace(heap, rank)
+            elif find_capacity_failure(self._demand, capacity, self._group.counts.get(index, 0)) is not None:
                 heappop(heap)
             else:
-                return entry, room
+                return entry, capacity
         return None
 
     def record_placement(self, capacity: NodeCapacity) -> None:
@@ -150,10 +150,10 @@ class SharedPoolPicker:
         """Put the temporarily removed nodes back in the pool, with their current ranks."""
         leaf, rooms = self._leaf, self._pool.fleet.rooms
         for index in self._aside:
-            room = rooms[index]
-            if room is not None and index in leaf.stored:
-                leaf.stored[index] = room.key
-                heappush(leaf.heap, room.key)
+            capacity = rooms[index]
+            if capacity is not None and index in leaf.stored:
+                leaf.stored[index] = capacity.key
+                heappush(leaf.heap, capacity.key)
         self._aside.clear()
 
 
@@ -178,24 +178,24 @@ class GroupPoolPicker:
             if stored.get(index) != entry:
                 heappop(heap)
                 continue
-            room = rooms[index]
-            assert room is not None, "a pool must catch up with the node set before it is used"
-            present = pack_rank(group.get_group_rank(index), room.key)
-            if present != entry:
-                heapreplace(heap, present)
-                stored[index] = present
+            capacity = rooms[index]
+            assert capacity is not None, "a pool must catch up with the node set before it is used"
+            rank = pack_rank(group.get_group_rank(index), capacity.key)
+            if rank != entry:
+                heapreplace(heap, rank)
+                stored[index] = rank
                 continue
-            failed = find_capacity_failure(demand, room, group.counts.get(index, 0)) if checked else None
+            failed = find_capacity_failure(demand, capacity, group.counts.get(index, 0)) if checked else None
             if failed is None:
-                return entry, room
+                return entry, capacity
             heappop(heap)
             self._pool.reject(index, failed)
         return None
 
     def record_placement(self, capacity: NodeCapacity) -> None:
-        present = pack_rank(self._group.get_group_rank(capacity.index), capacity.key)
-        heapreplace(self._leaf.heap, present)
-        self._leaf.stored[capacity.index] = present
+        rank = pack_rank(self._group.get_group_rank(capacity.index), capacity.key)
+        heapreplace(self._leaf.heap, rank)
+        self._leaf.stored[capacity.index] = rank
 
     def close(self) -> None:
         """Do nothing, since this picker never removes nodes temporarily."""
@@ -225,9 +225,9 @@ class GroupPlacer:
     def _count_tasks_by_path(self) -> Mapping[PreferencePath, int]:
         counts: Counter[PreferencePath] = Counter()
         for index, count in self.group.counts.items():
-            room = self.pool.fleet.rooms[index]
-            if room is not None:
-                counts[get_preference_path(self.demand.need.preferences, room.node)] += count
+            capacity = self.pool.fleet.rooms[index]
+            if capacity is not None:
+                counts[get_preference_path(self.demand.need.preferences, capacity.node)] += count
         return counts
 
     def claim_nodes(self, count: int) -> list[NodeChoice]:
@@ -236,15 +236,15 @@ class GroupPlacer:
         need, ports = self.demand.need, self.demand.ports
         chosen: list[NodeChoice] = []
         while len(chosen) < count:
-            found = top.peek_best()
-            if found is None:
+            best = top.peek_best()
+            if best is None:
                 break
-            room = found[1]
-            replicas, active = counts.get(room.index, 0), room.active
-            claimed = room.claim(need, ports)
-            counts[room.index] = replicas + 1
-            top.record_placement(room)
-            chosen.append((room, replicas, active, claimed))
+            capacity = best[1]
+            replicas, active = counts.get(capacity.index, 0), capacity.active
+            claimed = capacity.claim(need, ports)
+            counts[capacity.index] = replicas + 1
+            top.record_placement(capacity)
+            chosen.append((capacity, replicas, active, claimed))
         return chosen
 
     @property
@@ -254,5 +254,5 @@ class GroupPlacer:
 
     def close(self) -> None:
         """Put temporarily removed nodes back in the pool. Call this after the last `claim_nodes`."""
-        for taker in self._takers:
-            taker.close()
+        for picker in self._takers:
+            picker.close()

@@ -131,10 +131,10 @@ def _schedule_pending_work(scheduler_run: SchedulerRun) -> None:
 
 def _resolve_group(scheduler_run: SchedulerRun, key: str) -> PendingGroup | None:
     """Return the group for a key. If its only task is no longer pending, forget the group and return None."""
-    found = scheduler_run.memory.groups.get(key)
-    if found is None or isinstance(found, PendingGroup):
-        return found
-    task = scheduler_run.view.task(found)
+    entry = scheduler_run.memory.groups.get(key)
+    if entry is None or isinstance(entry, PendingGroup):
+        return entry
+    task = scheduler_run.view.task(entry)
     if task is None or is_no_longer_pending(task):
         scheduler_run.memory.forget(key)
         return None

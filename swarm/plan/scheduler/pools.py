@@ -139,21 +139,21 @@ class NodePool:
 
     def _evaluate_node(self, index: int, view: StoreView, building: bool = False) -> None:
         """Run the filters on one node. Depending on the result, add the node to the pool, remove it, or improve its rank."""
-        room, group = self.fleet.rooms[index], self.group
+        capacity, group = self.fleet.rooms[index], self.group
         if not building:
             self.rejected.pop(index, None)
-        if room is None:
+        if capacity is None:
             self._remove_node(index)
             return
-        count = 0 if group is None else group.load_count(room, view)
-        failed = find_static_failure(self.demand.need, room.node)
+        count = 0 if group is None else group.load_count(capacity, view)
+        failed = find_static_failure(self.demand.need, capacity.node)
         if failed is None and self._can_fill:
-            failed = find_capacity_failure(self.demand, room, count)
+            failed = find_capacity_failure(self.demand, capacity, count)
         if failed is not None:
             self.reject(index, failed)
             return
-        leaf = self._assign_leaf(index, room) if self._spreads else self.leaves[()]
-        rank = room.key if group is None else pack_rank(group.get_group_rank(index), room.key)
+        leaf = self._assign_leaf(index, capacity) if self._spreads else self.leaves[()]
+        rank = capacity.key if group is None else pack_rank(group.get_group_rank(index), capacity.key)
         if building:
             leaf.stored[index] = rank
             leaf.heap.append(rank)
@@ -218,7 +218,7 @@ class GroupNodeCounts:
     def set_faults(self, faults: dict[NodeId, int], node_set: NodeSet) -> None:
         """Replace the group's faulty nodes."""
         rooms = ((node_set.get(node_id), number) for node_id, number in faults.items())
-        self.faults = {room.index: number for room, number in rooms if room is not None}
+        self.faults = {capacity.index: number for capacity, number in rooms if capacity is not None}
 
     @property
     def marked(self) -> Collection[int]:

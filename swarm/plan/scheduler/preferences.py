@@ -47,29 +47,29 @@ class PreferenceBranch:
         child, and the child's node picker.
         """
         self._heap: list[tuple[int, int, str, NodePicker]] = []
-        for value, (count, taker) in children.items():
-            found = taker.peek_best()
-            if found is not None:
-                self._heap.append((count, found[0], value, taker))
+        for value, (count, picker) in children.items():
+            best = picker.peek_best()
+            if best is not None:
+                self._heap.append((count, best[0], value, picker))
         heapify(self._heap)
 
     def peek_best(self) -> tuple[int, NodeCapacity] | None:
         while self._heap:
-            count, rank, value, taker = self._heap[0]
-            found = taker.peek_best()
-            if found is None:
+            count, rank, value, picker = self._heap[0]
+            best = picker.peek_best()
+            if best is None:
                 heappop(self._heap)
-            elif found[0] != rank:
-                heapreplace(self._heap, (count, found[0], value, taker))
+            elif best[0] != rank:
+                heapreplace(self._heap, (count, best[0], value, picker))
             else:
-                return found
+                return best
         return None
 
     def record_placement(self, capacity: NodeCapacity) -> None:
-        count, rank, value, taker = self._heap[0]
-        taker.record_placement(capacity)
-        found = taker.peek_best()  # with further levels below, the next node may be better than this one
-        heapreplace(self._heap, (count + 1, rank if found is None else found[0], value, taker))
+        count, rank, value, picker = self._heap[0]
+        picker.record_placement(capacity)
+        best = picker.peek_best()  # with further levels below, the next node may be better than this one
+        heapreplace(self._heap, (count + 1, rank if best is None else best[0], value, picker))
 
 
 class _FullBranch:
@@ -90,8 +90,8 @@ def build_preference_tree(
     `counts` holds the service's task count for each path, counted over all nodes.
     """
     full = _FullBranch()
-    everywhere: dict[PreferencePath, NodePicker] = {**dict.fromkeys(counts, full), **leaves}
-    level = {path: (counts.get(path, 0), taker) for path, taker in everywhere.items()}
+    pickers: dict[PreferencePath, NodePicker] = {**dict.fromkeys(counts, full), **leaves}
+    level = {path: (counts.get(path, 0), picker) for path, picker in pickers.items()}
     for length in reversed(range(depth)):
         branches: dict[PreferencePath, dict[str, tuple[int, NodePicker]]] = {}
         for path, below in level.items():

@@ -60,10 +60,10 @@ def summarize_blocked_nodes(placer: GroupPlacer) -> tuple[FilterRejection, ...]:
 
     Each node is counted once, under the first filter it fails.
     """
-    pool, demand, fleet = placer.pool, placer.demand, placer.pool.fleet
+    pool, demand, node_set = placer.pool, placer.demand, placer.pool.fleet
     counts: Counter[Filter] = Counter()
     nodes: dict[Filter, list[str]] = {}
-    known = 0
+    counted = 0
     known_ready = 0
 
     def add(capacity: NodeCapacity, failed_filter: Filter) -> None:
@@ -71,10 +71,10 @@ def summarize_blocked_nodes(placer: GroupPlacer) -> tuple[FilterRejection, ...]:
         nodes.setdefault(failed_filter, []).append(capacity.node.id)
 
     for index, failed_filter in pool.rejected.items():
-        capacity = fleet.rooms[index]
+        capacity = node_set.rooms[index]
         if capacity is None:
             continue
-        known += 1
+        counted += 1
         known_ready += is_ready(capacity.node)
         if failed_filter >= Filter.RESOURCES:
             # Tasks may have started or stopped since the node was examined.
@@ -82,17 +82,17 @@ def summarize_blocked_nodes(placer: GroupPlacer) -> tuple[FilterRejection, ...]:
         add(capacity, failed_filter)
     for leaf in pool.leaves.values():
         for index in leaf.stored:
-            capacity = fleet.rooms[index]
+            capacity = node_set.rooms[index]
             failed_now = (
                 None if capacity is None else find_capacity_failure(demand, capacity, placer.group.counts.get(index, 0))
             )
             if capacity is not None and failed_now is not None:
-                known += 1
+                counted += 1
                 known_ready += is_ready(capacity.node)
                 add(capacity, failed_now)
     # A pool built from an index of labels never examined the nodes that the constraints exclude.
-    if known < len(fleet):
-        ready = fleet.ready_count - known_ready
+    if counted < len(node_set):
+        ready = node_set.ready_count - known_ready
         counts[Filter.CONSTRAINTS] += ready
-        counts[Filter.READY] += len(fleet) - known - ready
+        counts[Filter.READY] += len(node_set) - counted - ready
     return summarize_failures(demand.need, counts, nodes)

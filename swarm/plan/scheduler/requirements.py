@@ -141,9 +141,9 @@ def build_requirements(spec: ServiceSpec, networks: NetworkTable) -> NodeRequire
             compiled = compile_constraints(placement.constraints)
         except ConstraintError as error:
             unreadable = str(error)
-    wanted = generic.merge_resource_requests(reserved.generic)
-    if count_reserved_gpus(spec) and not any(request.kind == GPU_RESOURCE_KIND for request in wanted):
-        wanted += (GenericResource(GPU_RESOURCE_KIND, count_reserved_gpus(spec)),)
+    requests = generic.merge_resource_requests(reserved.generic)
+    if count_reserved_gpus(spec) and not any(request.kind == GPU_RESOURCE_KIND for request in requests):
+        requests += (GenericResource(GPU_RESOURCE_KIND, count_reserved_gpus(spec)),)
     return NodeRequirements(
         matcher=compiled,
         unreadable=unreadable,
@@ -152,13 +152,13 @@ def build_requirements(spec: ServiceSpec, networks: NetworkTable) -> NodeRequire
         runtime=task.runtime_kind,
         nano_cpus=reserved.nano_cpus,
         memory_bytes=reserved.memory_bytes,
-        generic=wanted,
+        generic=requests,
         volume_drivers=_list_volume_drivers(task),
         log_driver=_get_log_driver(task),
         number_max=networks.compute_node_number_max(task),
         needs_tunnels=networks.requires_encryption(task),
         version=_compute_min_version(spec, networks),
-        reserves=bool(reserved.nano_cpus or reserved.memory_bytes or wanted),
+        reserves=bool(reserved.nano_cpus or reserved.memory_bytes or requests),
         is_published=bool(list_ingress_ports(spec)),
         powers=find_refusable_privileges(spec),
         devices=list_required_devices(spec),

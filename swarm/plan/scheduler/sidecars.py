@@ -74,7 +74,8 @@ def compute_network_owner_affinity(view: StoreView, spec: ServiceSpec, slot: Slo
     nodes: frozenset[NodeId] = frozenset()
     texts: list[str] = []
     services = [
-        view.service(id) for id in sorted({it.service_id for it in view.volumes.get_sidecar_revisions(spec.name)})
+        view.service(id)
+        for id in sorted({revision.service_id for revision in view.volumes.get_sidecar_revisions(spec.name)})
     ]
     for service in services:
         if service is None or get_network_owner(service.spec).casefold() != spec.name.casefold():
@@ -97,7 +98,7 @@ def _predict_primary_nodes(view: StoreView, volume: Volume) -> frozenset[NodeId]
         return frozenset({recovery.node_id})
     if move is not None and move.step in (VolumeMovePhase.STOPPING, VolumeMovePhase.LAST):
         return frozenset({move.target})
-    return frozenset([node.id for home in volume.homes if (node := find_data_node(view, home)) is not None])
+    return frozenset([node.id for primary in volume.homes if (node := find_data_node(view, primary)) is not None])
 
 
 def _format_node_names(view: StoreView, nodes: Iterable[NodeId]) -> str:

@@ -30,10 +30,10 @@ def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[s
     """
     task_of, lone_spec = scheduler_run.view.task, scheduler_run.view.get_sole_task_spec
     waiting, failures = scheduler_run.memory.groups, scheduler_run.memory.failures.by_group
-    asked: TaskSpec | None = None
+    last_task_spec: TaskSpec | None = None
     need: NodeRequirements | None = None
     batch: list[tuple[str, Task]] = []
-    left: list[str] = []
+    unplaced: list[str] = []
     for key in keys:
         id = waiting.get(key)
         task = None if id is None or isinstance(id, PendingGroup) else task_of(id)
@@ -41,16 +41,20 @@ def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[s
         settled = task is None or task.status.state > PENDING or task.desired > COMPLETE
         spec = None if task is None or settled else lone_spec(task)
         if task is None or spec is None or spec.ports or key in failures or has_node_affinity(scheduler_run.view, spec):
-            left.append(key)
+            unplaced.append(key)
             continue
-        if spec.task is not asked:  # equal specs in the store may be one object
+        if spec.task is not last_task_spec:  # equal specs in the store may be one object
             with working_on(task.service_id):
-                asked, before, need = spec.task, need, scheduler_run.memory.get_requirements(spec, scheduler_run.view)
+                last_task_spec, before, need = (
+                    spec.task,
+                    need,
+                    scheduler_run.memory.get_requirements(spec, scheduler_run.view),
+                )
             if before is not None and before is not need:
-                left += _place_batch_or_quarantine(scheduler_run, before, batch)
+                unplaced += _place_batch_or_quarantine(scheduler_run, before, batch)
                 batch = []
         batch.append((key, task))
-    return left if need is None else left + _place_batch_or_quarantine(scheduler_run, need, batch)
+    return unplaced if need is None else unplaced + _place_batch_or_quarantine(scheduler_run, need, batch)
 
 
 def _place_batch_or_quarantine(
@@ -77,9 +81,9 @@ def _place_batch(
     waiting, queue, in_flight = scheduler_run.memory.groups, scheduler_run.memory.queue, scheduler_run.memory.in_flight
     placed, assigned, groups = report.PlacementReasons(pool).get_reason, scheduler_run.assigned, scheduler_run.groups
     choices = pick_nodes_for_singletons(pool, len(batch))
-    for (key, task), (room, _, active, claimed) in zip(batch, choices, strict=False):
-        id, node_id = task.id, room.node.id
-        groups.append((new_assign(id, task.version, node_id, assigned, claimed, placed(room, 0, active)),))
+    for (key, task), (capacity, _, active, claimed) in zip(batch, choices, strict=False):
+        id, node_id = task.id, capacity.node.id
+        groups.append((new_assign(id, task.version, node_id, assigned, claimed, placed(capacity, 0, active)),))
         in_flight[id] = node_id
         del waiting[key]
         queue.pop(key, None)

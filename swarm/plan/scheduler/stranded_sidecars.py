@@ -110,9 +110,9 @@ def find_stranded_sidecars(view: StoreView, id: ServiceId) -> Iterable[tuple[Tas
     """
     for task in view.tasks_of_service(id):
         spec = view.spec_of(task) if task.is_live and _has_yet_to_start(task) else None
-        stay = None if spec is None else compute_sidecar_affinity(view, spec, task.slot)
-        if stay is not None and stay.nodes and task.node_id not in stay.nodes:
-            yield task, stay.text
+        affinity = None if spec is None else compute_sidecar_affinity(view, spec, task.slot)
+        if affinity is not None and affinity.nodes and task.node_id not in affinity.nodes:
+            yield task, affinity.text
 
 
 def _has_yet_to_start(task: Task) -> bool:

@@ -70,24 +70,25 @@ class SchedulerRun:
         otherwise record why the task must wait.
         """
         memory, id = self.memory, task.id
-        spec, room = self.view.spec_of(task), memory.fleet.get(task.node_id)
+        spec, capacity = self.view.spec_of(task), memory.fleet.get(task.node_id)
         if spec is None:
             return
-        if room is None:
+        if capacity is None:
             memory.waiting.setdefault(task.node_id, {})[id] = None
             return
         demand = memory.get_demand(spec, self.view)
-        place = task.node_id, task.service_id
+        count_key = task.node_id, task.service_id
         replicas = (
-            self.view.get_node_usage(task.node_id).active_by_service.get(task.service_id, 0) + self._confirmed_on[place]
+            self.view.get_node_usage(task.node_id).active_by_service.get(task.service_id, 0)
+            + self._confirmed_on[count_key]
         )
-        failed = find_first_failure(demand, room, replicas)
+        failed = find_first_failure(demand, capacity, replicas)
         if failed is None:
-            self._confirmed_on[place] += 1
-            self.assign(task, task.node_id, self.confirmed, room.claim(demand.need, demand.ports), self.on_its_node)
+            self._confirmed_on[count_key] += 1
+            self.assign(task, task.node_id, self.confirmed, capacity.claim(demand.need, demand.ports), self.on_its_node)
             return
         memory.waiting.setdefault(task.node_id, {})[id] = None
-        text = f"the node {describe_filter_failure(failed, demand, room, replicas)}"
+        text = f"the node {describe_filter_failure(failed, demand, capacity, replicas)}"
         self.explain(task, text, TaskReason(ReasonCode.NO_NODE, text))
 
     def assign(

@@ -97,8 +97,8 @@ class PlanDraft:
 
     def wake_at(self, key: str, instant: Instant) -> None:
         """Schedule the key to be replanned at `instant`, unless it already has an earlier wakeup."""
-        known = self.wake.get(key)
-        if known is None or instant < known:
+        existing = self.wake.get(key)
+        if existing is None or instant < existing:
             self.wake[key] = instant
 
 
@@ -209,10 +209,12 @@ class ServiceContext:
         return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), None
 
     def _get_cached_outlook(self, node_id: NodeId) -> _NodeOutlook:
-        known = self._seen.get(node_id)
-        if known is None:
-            known = self._seen[node_id] = self._evaluate_node(self.view.node(node_id)) if node_id else _HEALTHY_OUTLOOK
-        return known
+        outlook = self._seen.get(node_id)
+        if outlook is None:
+            outlook = self._seen[node_id] = (
+                self._evaluate_node(self.view.node(node_id)) if node_id else _HEALTHY_OUTLOOK
+            )
+        return outlook
 
     def _evaluate_node(self, node: Node | None) -> _NodeOutlook:
         if node is None:

@@ -63,8 +63,8 @@ class GlobalPlanner(Orchestrator):
             ctx.draft.slots_left -= len(on_nodes)
             for position, (node_id, tasks) in enumerate(on_nodes.items()):
                 if ctx.draft.changes_left <= 0:  # requeue each remaining node, then the whole service
-                    for left in islice(on_nodes, position, None):
-                        ctx.plan_again(NODE_KEY_PREFIX + left)
+                    for remaining_id in islice(on_nodes, position, None):
+                        ctx.plan_again(NODE_KEY_PREFIX + remaining_id)
                     return ctx.plan_again(FULL_RESCAN_SLOT)
                 slot = _reconcile_node(ctx, build_slot(ctx.service.id, NODE_KEY_PREFIX + node_id, tasks))
                 if slot is None:
@@ -98,15 +98,15 @@ def _reconcile_node(ctx: ServiceContext, slot: Slot) -> Slot | None:
     """Evict the slot's tasks or create its first task, as needed. Return the slot if it still needs the normal repair
     and update.
     """
-    standing = get_node_eligibility(ctx, ctx.view.node(slot.node))
-    if evict_if_ineligible(ctx, slot, standing):
+    eligibility = get_node_eligibility(ctx, ctx.view.node(slot.node))
+    if evict_if_ineligible(ctx, slot, eligibility):
         return None
-    if standing in (NodeEligibility.SILENT, NodeEligibility.PAUSED):
-        _release_terminated_tasks(ctx, slot, standing)
+    if eligibility in (NodeEligibility.SILENT, NodeEligibility.PAUSED):
+        _release_terminated_tasks(ctx, slot, eligibility)
         return None
     if slot.live or _is_slot_finished(ctx, slot):
         return slot
-    if standing is NodeEligibility.OPEN:
+    if eligibility is NodeEligibility.OPEN:
         reason = make_task_reason(
             ReasonCode.SCALED_UP, f"global service: node {ctx.get_node_name(slot.node)} had no task"
         )

@@ -122,11 +122,13 @@ def _plan_replicated_job(work: ServiceWork, mode: ReplicatedJob) -> Slices[None]
     unseen = deque(map(int, work.ctx.view.slots_of_service(work.ctx.service.id)))
     while True:
         ctx, draft = work.ctx, work.draft
-        named = sorted({0 if slot_id.startswith(NODE_KEY_PREFIX) else int(slot_id) for slot_id in work.drain_changed()})
+        changed = sorted(
+            {0 if slot_id.startswith(NODE_KEY_PREFIX) else int(slot_id) for slot_id in work.drain_changed()}
+        )
         # A changed slot that the initial scan has not reached yet is left to that scan.
-        known = deque(number for number in named if not unseen or number < unseen[0])
-        while known or (unseen and not draft.is_budget_spent):
-            number = (known or unseen).popleft()
+        revisit = deque(number for number in changed if not unseen or number < unseen[0])
+        while revisit or (unseen and not draft.is_budget_spent):
+            number = (revisit or unseen).popleft()
             draft.slots_left -= 1
             progress = repair_slot(ctx, _load_numbered_slot(ctx, number))
             (active.add if progress is SlotProgress.ACTIVE else active.discard)(number)
@@ -194,13 +196,13 @@ def _plan_global_job(work: ServiceWork) -> Slices[None]:
     """Plan a global job on the nodes that changed, or on all nodes if the service itself changed. No state is kept
     between calls.
     """
-    ctx, named = work.ctx, work.take_changed()
+    ctx, changed = work.ctx, work.take_changed()
     slots: dict[SlotId, Collection[Task]] = {}
-    if SERVICE_ITSELF_SLOT in named:
+    if SERVICE_ITSELF_SLOT in changed:
         slots = {NODE_KEY_PREFIX + node_id: tasks for node_id, tasks in ctx.group_tasks_by_node().items()}
         ctx.draft.slots_left -= len(slots)
     else:
-        slots = {slot_id: list_slot_tasks(ctx.view, ctx.service.id, slot_id) for slot_id in sorted(named)}
+        slots = {slot_id: list_slot_tasks(ctx.view, ctx.service.id, slot_id) for slot_id in sorted(changed)}
     _plan_global_job_slots(ctx, slots)
     yield from ()
 
@@ -211,15 +213,15 @@ def _plan_global_job_slots(ctx: ServiceContext, slots: Mapping[SlotId, Collectio
             ctx.plan_again(slot_id)
             continue
         slot = _load_current_run_slot(ctx, slot_id, tasks)
-        standing = get_node_eligibility(ctx, ctx.view.node(slot.node))
+        eligibility = get_node_eligibility(ctx, ctx.view.node(slot.node))
         # The eviction of the slot waits until its task has finished.
         is_finishing = any(_may_finish_during_drain(ctx, task) for task in slot.live)
-        if (not is_finishing and evict_if_ineligible(ctx, slot, standing)) or standing in (
+        if (not is_finishing and evict_if_ineligible(ctx, slot, eligibility)) or eligibility in (
             NodeEligibility.SILENT,
             NodeEligibility.PAUSED,
         ):
             continue
-        if repair_slot(ctx, slot) is SlotProgress.FREE and standing is NodeEligibility.OPEN:
+        if repair_slot(ctx, slot) is SlotProgress.FREE and eligibility is NodeEligibility.OPEN:
             name = ctx.get_node_name(slot.node)
             reason = make_task_reason(ReasonCode.JOB, f"global job: node {name} had no task for this run")
             ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason))
@@ -263,21 +265,21 @@ def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
     """
     progress = get_slot_progress(slot)
     over = [task for task in slot.live if task.status.state.is_terminal]
-    standing = [task for task in slot.live if not task.status.state.is_terminal]
-    if progress is not SlotProgress.ACTIVE and not (standing and progress is SlotProgress.DONE):
+    active = [task for task in slot.live if not task.status.state.is_terminal]
+    if progress is not SlotProgress.ACTIVE and not (active and progress is SlotProgress.DONE):
         return progress
     if ctx.draft.changes_left <= 0:
         ctx.draft.again[slot.key] = None
         return progress
     work = SlotRepair()
     if progress is SlotProgress.DONE:  # a task on a lost node completed after it had been replaced
-        for task in standing:
+        for task in active:
             work.stop(task, ReasonCode.SURPLUS, "another task has completed this slot")
-    elif (kept := select_task_to_keep(standing)) is not None:
-        stop_other_tasks(kept, standing, work)
+    elif (kept_task := select_task_to_keep(active)) is not None:
+        stop_other_tasks(kept_task, active, work)
         for task in over:
             work.stop(task, ReasonCode.SURPLUS, "another task is active in the same slot")
-        progress = _maintain_active_task(ctx, slot, kept, work)
+        progress = _maintain_active_task(ctx, slot, kept_task, work)
     else:
         *others, newest = over
         for task in others:

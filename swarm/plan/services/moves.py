@@ -44,7 +44,7 @@ def replace_moving_tasks(
     for task in reversed(moving_tasks):
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
-        if any(one.status.state is TaskState.RUNNING for one in successors) or (
+        if any(successor.status.state is TaskState.RUNNING for successor in successors) or (
             successors and task.status.state < TaskState.RUNNING
         ):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
@@ -70,8 +70,8 @@ def replace_moving_tasks(
         elif final.status.state is TaskState.COMPLETE:
             repair.stop(task, code, f"{cause}; {shorten_id(final.id)} completed instead")
         else:
-            how = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
-            repair.mark_waiting(task, f"{cause}; not moved again: {how}")
+            outcome = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
+            repair.mark_waiting(task, f"{cause}; not moved again: {outcome}")
 
 
 def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, stop_immediately: bool) -> None:

@@ -167,7 +167,7 @@ class Orchestrator(ABC):
     ) -> Plan[OrchestratorMemory]:
         draft = PlanDraft(view, now, ids, self.name, SLOT_CHANGES_PER_PLAN_MAX, SLOTS_PER_PLAN_MAX)
         works, unwell = dict(memory.works), set(memory.unwell)
-        whole: DirtySlotsByService = {}
+        dirty_services: DirtySlotsByService = {}
         slots: dict[tuple[ServiceId, SlotId], None] = {}
         parsed = [parse_plan_key(text) for text in keys]
         everywhere: list[ServiceId] = []
@@ -185,21 +185,21 @@ class Orchestrator(ABC):
                 slots.update(((id, NODE_KEY_PREFIX + key.node), None) for id in everywhere)
                 tasks = [task for task in view.tasks_of_node(key.node) if self.owns_task(task)]
                 slots.update(
-                    ((one.service_id, get_slot_id(one)), None) for one in tasks if self.is_affected_by_node(one)
+                    ((task.service_id, get_slot_id(task)), None) for task in tasks if self.is_affected_by_node(task)
                 )
             elif key.service is not None and key.service not in memory.aside:
                 if key.slot in (SERVICE_ITSELF_SLOT, FULL_RESCAN_SLOT, RESUME_SLOT):
-                    whole.setdefault(key.service, {})[key.slot] = None
+                    dirty_services.setdefault(key.service, {})[key.slot] = None
                 else:
                     slots[key.service, key.slot] = None
-        changed = self._plan_slots(draft, slots, whole, memory)
-        for service_id, named in whole.items():
+        changed = self._plan_slots(draft, slots, dirty_services, memory)
+        for service_id, dirty_slots in dirty_services.items():
             if draft.is_budget_spent or service_id in changed:
-                draft.again.update((make_slot_key(service_id, slot), None) for slot in named)
+                draft.again.update((make_slot_key(service_id, slot), None) for slot in dirty_slots)
                 continue
             draft.changes_left -= 1
             with working_on(service_id):
-                self._resume_work(draft, works, service_id, named)
+                self._resume_work(draft, works, service_id, dirty_slots)
         memory = OrchestratorMemory(works, frozenset(unwell), memory.aside)
         groups = tuple(draft.groups)
         draft.groups.clear()  # idle work still references its last draft
@@ -237,14 +237,14 @@ class Orchestrator(ABC):
                 continue
             groups = len(draft.groups)
             with working_on(service_id):
-                left = self.plan_slot(ctx, slot_id)
+                deferred_slot = self.plan_slot(ctx, slot_id)
             if len(draft.groups) > groups:
                 changed.add(service_id)
-            if left is not None:
-                dirty_services.setdefault(service_id, {})[left] = None
+            if deferred_slot is not None:
+                dirty_services.setdefault(service_id, {})[deferred_slot] = None
             # Deferred slots are charged when their service is planned. Charging them here could exhaust the budget
             # before that.
-            draft.changes_left -= left != slot_id
+            draft.changes_left -= deferred_slot != slot_id
         return changed
 
     def _resume_work(
@@ -286,8 +286,8 @@ class Orchestrator(ABC):
                 draft.again[make_slot_key(service_id, RESUME_SLOT)] = None
             break
         else:
-            left = [slot for slot in work.changed if slot != SERVICE_ITSELF_SLOT]
-            draft.again.update((make_slot_key(service_id, slot), None) for slot in left)
+            remaining = [slot for slot in work.changed if slot != SERVICE_ITSELF_SLOT]
+            draft.again.update((make_slot_key(service_id, slot), None) for slot in remaining)
 
     def _make_context(self, draft: PlanDraft, service_id: ServiceId) -> ServiceContext | None:
         service = draft.view.service(service_id)

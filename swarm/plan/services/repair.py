@@ -70,21 +70,21 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     terminated = [task for task in slot.live if task.status.state.is_terminal]
     active = [task for task in slot.live if not task.status.state.is_terminal]
     moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]
-    good = [task for task in active if task not in moving]
-    replaced = replace_terminated_tasks(ctx, slot, terminated, good, work)
+    usable = [task for task in active if task not in moving]
+    replaced = replace_terminated_tasks(ctx, slot, terminated, usable, work)
     if moving:
-        replace_moving_tasks(ctx, slot, moving, good, replaced, work)
+        replace_moving_tasks(ctx, slot, moving, usable, replaced, work)
     else:
-        good = _drop_needless_replacements(ctx, slot, good, work)
-    for kept in stop_surplus_tasks(ctx, good, work):
-        if kept.desired is TaskState.READY:
-            promote_task(ctx, slot, kept, work)
+        usable = _drop_needless_replacements(ctx, slot, usable, work)
+    for survivor in stop_surplus_tasks(ctx, usable, work):
+        if survivor.desired is TaskState.READY:
+            promote_task(ctx, slot, survivor, work)
         if not slot.node:
-            schedule_loss_wakeup(ctx, slot, kept)
-        if kept.has_reason(ReasonCode.WAITING):
+            schedule_loss_wakeup(ctx, slot, survivor)
+        if survivor.has_reason(ReasonCode.WAITING):
             work.changes.append(
                 Advance(
-                    kept.id,
+                    survivor.id,
                     reason=make_task_reason(ReasonCode.PLACED, "the node is back and the task is still running"),
                 )
             )
@@ -180,14 +180,14 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
     best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
     if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_step(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
-        how = "is running in the same slot" if best.status.state is TaskState.RUNNING else "takes its place"
+        outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "takes its place"
         for task in stale:
-            repair.stop(task, code, f"{word}: {shorten_id(best.id)} {how}")
+            repair.stop(task, code, f"{word}: {shorten_id(best.id)} {outcome}")
         old, stale = None, []
-    for kept, others in ((best, fresh), (old, stale)):
-        if kept is not None:
-            stop_other_tasks(kept, others, repair)
-    return [kept for kept in (best, old) if kept is not None]
+    for survivor, others in ((best, fresh), (old, stale)):
+        if survivor is not None:
+            stop_other_tasks(survivor, others, repair)
+    return [survivor for survivor in (best, old) if survivor is not None]
 
 
 def stop_other_tasks(kept_task: Task, tasks: Iterable[Task], repair: SlotRepair) -> None:
@@ -214,9 +214,9 @@ def _drop_needless_replacements(
     if old is None or is_update_attempted(ctx, slot.tasks):
         return usable_tasks
     needless = [
-        it
-        for it in usable_tasks
-        if it.origin in (TaskOrigin.LOSS, TaskOrigin.DRAIN) and it.status.state <= TaskState.PENDING
+        task
+        for task in usable_tasks
+        if task.origin in (TaskOrigin.LOSS, TaskOrigin.DRAIN) and task.status.state <= TaskState.PENDING
     ]
     stop_other_tasks(old, needless, repair)
     return [task for task in usable_tasks if task not in needless]

@@ -64,14 +64,14 @@ class ReplicatedPlanner(Orchestrator):
     def work(self, work: ServiceWork) -> Slices[None]:
         """Repair and update the slots that the service keeps, then scale the service up or down."""
         while True:
-            found = yield from scan_slots(work, _get_desired_replicas(work.ctx))
-            surplus = found.serving_count - _get_desired_replicas(work.ctx)
+            scan = yield from scan_slots(work, _get_desired_replicas(work.ctx))
+            surplus = scan.serving_count - _get_desired_replicas(work.ctx)
             # Choose the slots to remove first, so that no repair or update step is spent on them.
-            removed = (yield from choose_slots_to_remove(found.candidates.values(), surplus)) if surplus > 0 else []
-            gone = frozenset(removed)
-            waiting = deque(found.iter_slots_needing(SlotNeed.UPDATE_LATER, excluded=gone))
-            rollout = Rollout(load_slot, waiting, found.ran_at_max)
-            repaired = found.iter_slots_needing(SlotNeed.EXAMINE, excluded=gone)
+            removed = (yield from choose_slots_to_remove(scan.candidates.values(), surplus)) if surplus > 0 else []
+            removed_ids = frozenset(removed)
+            waiting = deque(scan.iter_slots_needing(SlotNeed.UPDATE_LATER, excluded=removed_ids))
+            rollout = Rollout(load_slot, waiting, scan.ran_at_max)
+            repaired = scan.iter_slots_needing(SlotNeed.EXAMINE, excluded=removed_ids)
             advance_rollout(
                 work.ctx, rollout, [load_slot(work.ctx, slot_id) for slot_id in repaired], is_full_scan=True
             )
@@ -79,7 +79,7 @@ class ReplicatedPlanner(Orchestrator):
             yield from _remove_slot_tasks(
                 work, removed, f"the service was scaled down to {_get_desired_replicas(work.ctx)}"
             )
-            unused = [slot_id for slot_id in found.needs[SlotNeed.VACANT] if int(slot_id) > last]
+            unused = [slot_id for slot_id in scan.needs[SlotNeed.VACANT] if int(slot_id) > last]
             yield from _remove_slot_tasks(work, unused, "the slot is no longer used")
             if not work.ctx.is_updating:
                 return
@@ -167,8 +167,8 @@ class SlotScan:
 
     def forget(self, slot_id: SlotId) -> SlotId:
         """Discard a slot's results so that it can be examined again, and return its ID."""
-        for found in self.needs.values():
-            found.pop(slot_id, None)
+        for slot_ids in self.needs.values():
+            slot_ids.pop(slot_id, None)
         self.candidates.pop(slot_id, None)
         return slot_id
 
@@ -182,17 +182,17 @@ def scan_slots(work: ServiceWork, desired_replicas: int) -> Slices[SlotScan]:
     work.is_examining = True
     while True:
         numbers = list(work.ctx.view.slots_of_service(work.ctx.service.id))
-        found = SlotScan(is_shrinking=len(numbers) > desired_replicas)
+        scan = SlotScan(is_shrinking=len(numbers) > desired_replicas)
         work.changed.clear()
-        for slot_id in chain(map(str, numbers), map(found.forget, work.drain_changed())):
+        for slot_id in chain(map(str, numbers), map(scan.forget, work.drain_changed())):
             if work.draft.slots_left <= 0:
                 yield
             work.draft.slots_left -= 1
-            found.examine(work.ctx, slot_id)
-        tasks = sum(map(len, found.needs.values())) + sum(found.extra.values())
+            scan.examine(work.ctx, slot_id)
+        tasks = sum(map(len, scan.needs.values())) + sum(scan.extra.values())
         # If the task counts differ, the view is ahead of the events seen so far, and the scan must be repeated.
         is_complete = tasks == work.ctx.view.count_tasks_of_service(work.ctx.service.id)
-        if is_complete and (found.is_shrinking or found.serving_count <= desired_replicas):
+        if is_complete and (scan.is_shrinking or scan.serving_count <= desired_replicas):
             work.is_examining = False
-            return found
+            return scan
         yield

@@ -55,7 +55,7 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
     for position, slot in enumerate(slots):
         if draft.changes_left <= 0:
             if is_full_scan:  # requeue individually, since repeated full scans would take quadratic time
-                draft.again.update((left.key, None) for left in slots[position:])
+                draft.again.update((remaining.key, None) for remaining in slots[position:])
             break
         slot_repair = _replace_unscheduled_outdated(ctx, slot) or compute_repair(ctx, slot)
         if slot_repair.changes:
@@ -94,8 +94,10 @@ def follow_rollout(work: ServiceWork, rollout: Rollout) -> Slices[None]:
     is_done = False
     while not is_done:
         yield from work.wait_for_changes()
-        ctx, named = work.ctx, work.take_changed()
-        examined = named.union(rollout.open if SERVICE_ITSELF_SLOT in named else rollout.later) - {SERVICE_ITSELF_SLOT}
+        ctx, changed = work.ctx, work.take_changed()
+        examined = changed.union(rollout.open if SERVICE_ITSELF_SLOT in changed else rollout.later) - {
+            SERVICE_ITSELF_SLOT
+        }
         slots: list[Slot] = []
         for slot_id in sorted(examined, key=lambda id: (len(id), id)):
             slot = rollout.slot_at(ctx, slot_id)

@@ -160,11 +160,11 @@ def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterab
     task if it has no live task.
     """
     tasks = tuple(tasks)
-    standing = [task for task in tasks if task.is_live] or tasks[-1:]
-    node = standing[0].node_id
-    steady = len(standing) == 1 and bool(node) and ctx.get_task_node_condition(standing[0]) is NodeCondition.FINE
-    runs = any(task.is_up for task in standing)
-    return RemovalCandidate(slot_number, node, runs, steady, _compute_data_claim(ctx, tasks, standing))
+    current = [task for task in tasks if task.is_live] or tasks[-1:]
+    node = current[0].node_id
+    steady = len(current) == 1 and bool(node) and ctx.get_task_node_condition(current[0]) is NodeCondition.FINE
+    runs = any(task.is_up for task in current)
+    return RemovalCandidate(slot_number, node, runs, steady, _compute_data_claim(ctx, tasks, current))
 
 
 def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_tasks: Sequence[Task]) -> OriginalDataClaim:
@@ -192,13 +192,13 @@ def _find_original_data_nodes(ctx: ServiceContext, task: Task) -> set[NodeId]:
     For each volume that all slots mount, this is the volume's first primary node. Its other primary directories were
     created empty when the service scaled up.
     """
-    found: set[NodeId] = set()
+    node_ids: set[NodeId] = set()
     for volume in list_slot_volumes(ctx.spec, task.service_id, task.slot):
         stored = ctx.view.volumes.get_by_name(volume.name)
         if stored is not None and stored.homes and not volume.is_slot_scoped:
             node = find_data_node(ctx.view, stored.homes[0])
-            found.add(stored.homes[0].node_id if node is None else node.id)
-    return found
+            node_ids.add(stored.homes[0].node_id if node is None else node.id)
+    return node_ids
 
 
 def choose_slots_to_remove(candidates: Collection[RemovalCandidate], surplus: int) -> Slices[list[SlotId]]:
@@ -214,25 +214,34 @@ def choose_slots_to_remove(candidates: Collection[RemovalCandidate], surplus: in
     is_long = len(candidates) >= SLOTS_RANKED_PER_TURN_MAX
     if is_long:
         yield
-    original = max((it for it in candidates if it.data), key=lambda it: (it.data, -it.number), default=None)
-    running = sorted([it for it in candidates if it.runs and it is not original], key=_get_slot_number)
+    original = max(
+        (candidate for candidate in candidates if candidate.data),
+        key=lambda candidate: (candidate.data, -candidate.number),
+        default=None,
+    )
+    running = sorted(
+        [candidate for candidate in candidates if candidate.runs and candidate is not original], key=_get_slot_number
+    )
     if is_long:
         yield
-    others = sorted([it for it in candidates if not it.runs and it is not original], key=_get_slot_number)
+    others = sorted(
+        [candidate for candidate in candidates if not candidate.runs and candidate is not original],
+        key=_get_slot_number,
+    )
     ordinals: dict[NodeId, int] = {} if original is None else {original.node: 0}
     by_ordinal: list[list[int]] = [] if original is None else [[original.number]]
     unsteady: list[int] = []
-    for position, it in enumerate(chain(running, others), 1):
+    for position, candidate in enumerate(chain(running, others), 1):
         if position % SLOTS_RANKED_PER_TURN_MAX == 0:
             yield
-        if not it.steady:
-            unsteady.append(it.number)
+        if not candidate.steady:
+            unsteady.append(candidate.number)
             continue
         # The ordinal is the slot's position on its node. Removing the highest ordinals first keeps the nodes balanced.
-        ordinal = ordinals[it.node] = ordinals.get(it.node, -1) + 1
+        ordinal = ordinals[candidate.node] = ordinals.get(candidate.node, -1) + 1
         if ordinal == len(by_ordinal):
             by_ordinal.append([])
-        by_ordinal[ordinal].append(it.number)
+        by_ordinal[ordinal].append(candidate.number)
     removed: list[int] = []
     for numbers in (unsteady, *reversed(by_ordinal)):
         removed += reversed(numbers)

@@ -59,14 +59,14 @@ def make_task_creation_change(
     schedules the wakeup at which the slot is reexamined.
     """
     service, now = ctx.service, ctx.now
-    held = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]
-    held += [task for task in stopping if must_wait_for_stop(ctx, task)]
+    blockers = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]
+    blockers += [task for task in stopping if must_wait_for_stop(ctx, task)]
     if start_after > now:
         ctx.draft.wake_at(slot.key, start_after)
-    elif held:
+    elif blockers:
         ctx.draft.wake_at(
             slot.key,
-            Instant(now + max(compute_old_task_timeout_s(get_strictest_spec(ctx.view, task)) for task in held)),
+            Instant(now + max(compute_old_task_timeout_s(get_strictest_spec(ctx.view, task)) for task in blockers)),
         )
     # A node's slot is ordered by creation time, so the new task must sort last even if an earlier leader's clock was ahead.
     before = list_slot_tasks(ctx.view, service.id, slot.id) if slot.node else ()
@@ -76,7 +76,7 @@ def make_task_creation_change(
         service.revision,
         Number(slot.number),
         node_id=slot.node,
-        desired=TaskState.READY if held or start_after > now else ctx.goal,
+        desired=TaskState.READY if blockers or start_after > now else ctx.goal,
         created_at=max([now, *(Instant(other.created_at + TIMESTAMP_RESOLUTION_S) for other in before)]),
         job_iteration=service.job_iteration if ctx.is_job else None,
         reason=reason,

@@ -110,9 +110,9 @@ def is_slot_dirty(ctx: ServiceContext, slot: Slot) -> bool:
     """Return True if the slot needs an update: it counts as a replica, but none of its current tasks matches the
     service's spec.
     """
-    standing = [task for task in slot.tasks if task.is_live]
-    if standing:
-        return not any(ctx.is_clean(task) for task in standing)
+    live = [task for task in slot.tasks if task.is_live]
+    if live:
+        return not any(ctx.is_clean(task) for task in live)
     finished = find_finished_task(ctx, slot)
     return finished is not None and not ctx.is_clean(finished)
 
@@ -177,8 +177,10 @@ def plan_update(
         after = evolve(after, failed=after.failed + len(failures))
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
             return UpdateStep(changes=_apply_failure_action(ctx, after, failures[0], config.failure_action))
-    room = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
-    step = UpdateStep(pending[:room], pending[room:], min(len(rollout.waiting), max(0, room - len(pending))))
+    allowance = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
+    step = UpdateStep(
+        pending[:allowance], pending[allowance:], min(len(rollout.waiting), max(0, allowance - len(pending)))
+    )
     # Every slot has been updated. The update completes after the monitoring period, once a full scan has confirmed this.
     if not dirty and not busy and not changed_slot_keys:
         monitored_s = 0.0 if config.failure_action is FailureAction.CONTINUE else config.monitor_s
@@ -202,10 +204,10 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
     running = [task for task in slot.live if task.status.state is TaskState.RUNNING]
     # An at-most-one task must never overlap with its replacement, so it is always updated stop-first.
     starts_first = ctx.update_config.order is UpdateOrder.START_FIRST and not any(
-        ctx.spec_of(it).at_most_one for it in running
+        ctx.spec_of(task).at_most_one for task in running
     )
-    kept = select_task_to_keep(running) if starts_first else None
-    leaving = [task for task in slot.live if task is not kept]
+    kept_task = select_task_to_keep(running) if starts_first else None
+    leaving = [task for task in slot.live if task is not kept_task]
     code, word = (ReasonCode.ROLLED_BACK, "rollback") if ctx.rolling_back else (ReasonCode.UPDATED, "update")
     old = slot.newest
     text = f"{word} to revision {ctx.service.revision}"
@@ -267,26 +269,30 @@ def _apply_failure_action(
 ) -> Transaction:
     """Pause or roll back an update that has exceeded its failure ratio. A failing rollback is always paused."""
     back = status.state is UpdateState.ROLLBACK_STARTED
-    what = f"task {shorten_id(failed_task.id)} {describe_termination(failed_task)}"
+    failure_text = f"task {shorten_id(failed_task.id)} {describe_termination(failed_task)}"
     if action is FailureAction.ROLLBACK and not back:
         previous = ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
-        gone = [] if target is None else find_missing_references(ctx.view, target.spec.task)
-        if target is None or gone:
-            what += "; there is no earlier revision to roll back to"
-            what += f": {gone[0].text} was removed" if gone else ""
+        missing = [] if target is None else find_missing_references(ctx.view, target.spec.task)
+        if target is None or missing:
+            failure_text += "; there is no earlier revision to roll back to"
+            failure_text += f": {missing[0].text} was removed" if missing else ""
         elif volume := find_newly_unprotected_volume(
             ctx.view, ctx.service.id, build_rollback_spec(ctx.view, ctx.service, target)
         ):
-            what += f"; cannot roll back to revision {target.number}: {describe_failover_conflict(target.spec, volume)}"
+            failure_text += (
+                f"; cannot roll back to revision {target.number}: {describe_failover_conflict(target.spec, volume)}"
+            )
         elif revoked := find_revoked_option(ctx.view, ctx.service.spec, target.spec):
-            what += f"; only an admin may roll back to revision {target.number}, because it would restore {revoked}"
+            failure_text += (
+                f"; only an admin may roll back to revision {target.number}, because it would restore {revoked}"
+            )
         else:
-            return _roll_back(ctx, target, what)
+            return _roll_back(ctx, target, failure_text)
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
-        message=f"{'rollback' if back else 'update'} paused: {what}",
+        message=f"{'rollback' if back else 'update'} paused: {failure_text}",
     )
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)
 

@@ -40,8 +40,10 @@ def find_newly_unprotected_volume(view: StoreView, service_id: ServiceId, spec: 
     """
     names = find_unprotected_volumes(view, service_id, spec)
     service = view.service(service_id)
-    known = find_unprotected_volumes(view, service_id, service.spec) if names and service is not None else []
-    return next((name for name in names if name not in known), None)
+    already_unprotected = (
+        find_unprotected_volumes(view, service_id, service.spec) if names and service is not None else []
+    )
+    return next((name for name in names if name not in already_unprotected), None)
 
 
 def describe_failover_conflict(spec: ServiceSpec, volume: str) -> str:

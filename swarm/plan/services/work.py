@@ -45,9 +45,9 @@ class ServiceWork:
 
     def take_changed(self) -> set[SlotId]:
         """Return the changed slots and mark them as handled."""
-        taken = set(self.changed)
+        changed = set(self.changed)
         self.changed.clear()
-        return taken
+        return changed
 
     def drain_changed(self) -> Iterator[SlotId]:
         """Remove and yield the changed slots one at a time, including any that change in the meantime."""

@@ -25,8 +25,8 @@ def find_dependency_cycle(names: Iterable[str], get_dependencies: Callable[[str]
                 del path[name]
                 done.add(name)
             elif name in path:
-                known = list(path)
-                return [*known[known.index(name) :], name]
+                visited = list(path)
+                return [*visited[visited.index(name) :], name]
             elif name not in done:
                 path[name] = None
                 ahead.append((name, True))
@@ -55,13 +55,15 @@ def sort_by_start_order(dependencies: Mapping[str, Iterable[str]]) -> list[list[
     """
     # Kahn's algorithm, one level at a time.
     position = {name: index for index, name in enumerate(dependencies)}
-    unstarted = {name: {one for one in found if one in dependencies} - {name} for name, found in dependencies.items()}
+    unstarted = {
+        name: {other for other in needs if other in dependencies} - {name} for name, needs in dependencies.items()
+    }
     dependents: dict[str, list[str]] = {name: [] for name in dependencies}
-    for name, found in unstarted.items():
-        for needed in found:
+    for name, needs in unstarted.items():
+        for needed in needs:
             dependents[needed].append(name)
     groups: list[list[str]] = []
-    ready = [name for name, found in unstarted.items() if not found]
+    ready = [name for name, needs in unstarted.items() if not needs]
     while ready:
         groups.append(sorted(ready, key=position.__getitem__))
         ready = []
@@ -70,5 +72,5 @@ def sort_by_start_order(dependencies: Mapping[str, Iterable[str]]) -> list[list[
                 unstarted[dependent].remove(name)
                 if not unstarted[dependent]:
                     ready.append(dependent)
-    blocked = [name for name, found in unstarted.items() if found]
+    blocked = [name for name, needs in unstarted.items() if needs]
     return [*groups, blocked] if blocked else groups

@@ -93,11 +93,11 @@ class StartOrderPlanner:
 
         def may_wait(service: Service) -> bool:
             # A waiting task keeps the dependencies of its own revision, which the service may have dropped since.
-            return bool(service.spec.after) or any(one.spec.after for one in view.revisions_of(service.id))
+            return bool(service.spec.after) or any(revision.spec.after for revision in view.revisions_of(service.id))
 
         return StartOrderMemory(aside=frozenset(quarantined_ids)), [
             STARTUP_KEY,
-            *(one.id for one in view.services() if may_wait(one)),
+            *(service.id for service in view.services() if may_wait(service)),
         ]
 
     def dirty(self, event: Event, memory: StartOrderMemory) -> Iterable[str]:
@@ -108,18 +108,18 @@ class StartOrderPlanner:
         match event.object:
             case Task() as task:
                 name = memory.jobs.names.get(task.service_id)
-                found = set() if name is None else memory.waiting.find(memory.jobs.invalidate(name))
+                keys = set() if name is None else memory.waiting.find(memory.jobs.invalidate(name))
                 if isinstance(after, Task) and after.waits_for and event.alters(Task, _get_task_states):
-                    found.add(after.service_id)
-                return sorted(found)
+                    keys.add(after.service_id)
+                return sorted(keys)
             case Service() as service:
                 name = service.spec.name.casefold()
-                found = memory.declared.find([name]) | memory.waiting.find(memory.jobs.invalidate(name))
+                keys = memory.declared.find([name]) | memory.waiting.find(memory.jobs.invalidate(name))
                 if service.spec.after or service.id in memory.declared.names or service.id in memory.waiting.names:
-                    found.add(service.id)
+                    keys.add(service.id)
                 if after is None:
                     memory.jobs.names.pop(service.id, None)
-                return sorted(found)
+                return sorted(keys)
             case Node() if memory.waiting.names and event.alters(Node, _get_node_presence):
                 memory.jobs = CompletedJobs()
                 return tuple(memory.waiting.names)
@@ -164,16 +164,16 @@ def _get_node_presence(node: Node) -> object:
 def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: DependencyChecker) -> Iterable[Advance]:
     """Yield the changes for the service's waiting tasks, and subscribe the service to their dependencies."""
     view = checker.view
-    known: dict[RevisionNumber, StartBlocker] = {}
+    blockers: dict[RevisionNumber, StartBlocker] = {}
     dependencies: list[Dependency] = []
     for task in view.tasks_of_service(service.id):
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
-        if task.revision not in known:
+        if task.revision not in blockers:
             spec = view.spec_of(task) or service.spec
-            known[task.revision] = checker.find_blocker(spec)
+            blockers[task.revision] = checker.find_blocker(spec)
             dependencies += spec.after
-        if change := _advance_waiting_task(task, known[task.revision], checker.now):
+        if change := _advance_waiting_task(task, blockers[task.revision], checker.now):
             yield change
     memory.waiting.replace(service.id, dependencies)
 
@@ -201,8 +201,8 @@ def _follow_dependency_update(view: StoreView, service: Service, now: Instant) -
     This applies only to dependencies with `is_followed` set, and only if the dependency's update finished after the
     service last changed.
     """
-    spec, own = service.spec, view.revision(service.id, service.revision)
-    if own is None or (service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES):
+    spec, revision = service.spec, view.revision(service.id, service.revision)
+    if revision is None or (service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES):
         return ()
     if spec.schedule is not None:
         return ()  # its next scheduled run gets new tasks anyway
@@ -213,13 +213,15 @@ def _follow_dependency_update(view: StoreView, service: Service, now: Instant) -
             other is None
             or status is None
             or status.state not in _FINISHED_UPDATE_STATES
-            or status.completed_at < own.created_at
+            or status.completed_at < revision.created_at
         ):
             continue
         # Date the revision after the dependency's update regardless of this leader's clock, so that each update is
         # followed only once.
-        at = Instant(max(now, status.completed_at + 1e-3))
+        revised_at = Instant(max(now, status.completed_at + 1e-3))
         task = evolve(spec.task, force_update=spec.task.force_update + 1)
         note = f"{other.spec.name} was updated"
-        return revise_service(view, service, evolve(spec, task=task), at, author=StartOrderPlanner.name, note=note)
+        return revise_service(
+            view, service, evolve(spec, task=task), revised_at, author=StartOrderPlanner.name, note=note
+        )
     return ()

@@ -67,17 +67,17 @@ class DependencyChecker:
 
     def find_blocker(self, spec: ServiceSpec) -> StartBlocker:
         """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`."""
-        found = [one for one in self._find_unmet_dependencies(spec).values() if one != NO_START_BLOCKER]
-        failure = next((one.failure for one in found if one.failure), "")
-        texts = list(dict.fromkeys(one.waits_for for one in found))
+        blockers = [blocker for blocker in self._find_unmet_dependencies(spec).values() if blocker != NO_START_BLOCKER]
+        failure = next((blocker.failure for blocker in blockers if blocker.failure), "")
+        texts = list(dict.fromkeys(blocker.waits_for for blocker in blockers))
         if len(texts) > UNMET_DEPENDENCIES_LISTED_MAX:
             texts[UNMET_DEPENDENCIES_LISTED_MAX:] = ["and more"]
-        return StartBlocker("; ".join(texts), failure) if found else NO_START_BLOCKER
+        return StartBlocker("; ".join(texts), failure) if blockers else NO_START_BLOCKER
 
     def list_unmet(self, spec: ServiceSpec) -> list[Dependency]:
         """Return the service's direct dependencies that are not met."""
-        found = self._find_unmet_dependencies(spec)
-        return [needed for needed in spec.after if needed in found]
+        unmet = self._find_unmet_dependencies(spec)
+        return [needed for needed in spec.after if needed in unmet]
 
     def _find_unmet_dependencies(self, spec: ServiceSpec) -> dict[Dependency, StartBlocker]:
         """Return the direct and inherited dependencies that are not met, in depth-first order.
@@ -134,12 +134,12 @@ class DependencyChecker:
             if name.casefold() in self.jobs.satisfied:
                 return NO_START_BLOCKER
             return self._check_job_run_completed(service) or service
-        wanted = max(1, self._count_desired_tasks(service))
+        required = max(1, self._count_desired_tasks(service))
         running = self._count_healthy_tasks(self.view.tasks_of_service(service.id))
         if dependency.condition is StartCondition.STARTED:
-            return StartBlocker(f"{name}: 0 of {wanted} running") if not running else NO_START_BLOCKER
-        wanted = dependency.healthy or wanted
-        return StartBlocker(f"{name}: {running} of {wanted} healthy") if running < wanted else NO_START_BLOCKER
+            return StartBlocker(f"{name}: 0 of {required} running") if not running else NO_START_BLOCKER
+        required = dependency.healthy or required
+        return StartBlocker(f"{name}: {running} of {required} healthy") if running < required else NO_START_BLOCKER
 
     def _check_job_run_completed(self, service: Service) -> StartBlocker | None:
         """Return why the job's current run has not completed, or None if it has."""
@@ -149,7 +149,7 @@ class DependencyChecker:
         run = evaluate_run(self.view, service)
         # The run record shows what the tasks cannot: that the run gave up on a node, or completed on nodes that were
         # since removed.
-        noted = next((one for one in service.runs if one.number == service.job_iteration + 1), JobRun(0))
+        noted = next((run for run in service.runs if run.number == service.job_iteration + 1), JobRun(0))
         if noted.state is RunState.FAILED and service.spec.schedule is not None and not run.failure:
             return StartBlocker(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}")
         if run.has_completed or (noted.state is RunState.COMPLETED and not self._has_tasks(service)):

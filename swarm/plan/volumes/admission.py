@@ -81,7 +81,7 @@ def admit_task(
         volume = replace_directories(
             stored or create_unlisted_volume(name, now),
             node.id,
-            [it for it in scanned_directories if it.volume == name],
+            [directory for directory in scanned_directories if directory.volume == name],
         )
         volume = reconcile_volume(view, volume, now, ids)
         reports += build_volume_transaction(stored, volume)
@@ -90,7 +90,7 @@ def admit_task(
             volume = _add_primary(view, volume, node, ids, is_starting=is_starting)
         claims += build_volume_transaction(stored, volume)
         reasons += filter(None, [reason])
-        promotions += [(name, home) for home in volume.homes if home.node_id == node.id and home.promotion]
+        promotions += [(name, primary) for primary in volume.homes if primary.node_id == node.id and primary.promotion]
     if reasons:  # a task that waits for one volume must not bind its other volumes to this node
         return VolumeAdmission(tuple(reports), "; ".join(reasons))
     return VolumeAdmission(tuple(claims), promotions=tuple(promotions))
@@ -102,26 +102,26 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
     if not volume.homes or (not is_owned and is_unmanaged(volume)):
         return _check_first_use(view, volume, node, is_owned=is_owned)
     usable = find_usable_primaries(view, volume)
-    home = next((home for home in usable if home.node_id == node.id), None)
-    if problem := find_volume_problem(view, volume, only_on=home):
+    primary = next((primary for primary in usable if primary.node_id == node.id), None)
+    if problem := find_volume_problem(view, volume, only_on=primary):
         return "; ".join(filter(None, (problem.text, problem.remedy)))
-    if home is not None:
-        return _check_promotion(view, volume, home)
+    if primary is not None:
+        return _check_promotion(view, volume, primary)
     if not is_owned or not may_add_primary(view, volume):
-        return f"volume {volume.name} is on {format_list([home.hostname for home in usable])}"
+        return f"volume {volume.name} is on {format_list([primary.hostname for primary in usable])}"
     if volume.move is not None:  # a move has one source, and replaces what its target has
         return (
             f"volume {volume.name} is moving; a new service replica cannot create its own instance "
             "of the volume until the move has finished"
         )
-    if any(one.node_id == node.id and not one.is_set_aside for one in volume.copies.lost):
+    if any(lost.node_id == node.id and not lost.is_set_aside for lost in volume.copies.lost):
         return f"volume {volume.name} has older data on this node, which is being set aside"
     return ""
 
 
 def _check_first_use(view: StoreView, volume: Volume, node: Node, *, is_owned: bool) -> str:
     if unreported := find_unreported_nodes(view):
-        names = format_list(sorted(format_node_name(view, one.id) for one in unreported))
+        names = format_list(sorted(format_node_name(view, other.id) for other in unreported))
         return (
             f"volume {volume.name} may have been created after the restored backup: waiting for a report from {names}"
         )
@@ -131,7 +131,9 @@ def _check_first_use(view: StoreView, volume: Volume, node: Node, *, is_owned: b
     # The cluster does not manage this external volume, but must not hand it out if it is only a remnant.
     marker = directory.marker
     is_stale = marker.generation is not None and is_generation_superseded(volume, marker.generation)
-    has_other_data = any(one.node_id == node.id and not one.is_mounted_path for one in volume.directories)
+    has_other_data = any(
+        directory.node_id == node.id and not directory.is_mounted_path for directory in volume.directories
+    )
     if (
         is_stale
         or marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING)
@@ -170,13 +172,13 @@ def _add_primary(view: StoreView, volume: Volume, node: Node, ids: IdGenerator, 
     # Leftover data is quarantined before the container is created, so that the engine populates the volume from the image.
     if not is_starting and role in (None, DirectoryRole.UNMARKED, DirectoryRole.OPAQUE):
         return volume
-    home = VolumePrimary(node.id, format_node_name(view, node.id), is_extra=bool(volume.homes))
+    primary = VolumePrimary(node.id, format_node_name(view, node.id), is_extra=bool(volume.homes))
     # After `swarm volume rm`, data of another volume id is that of a former extra replica, or of an even earlier removal.
     is_unrelated = generation is not None and volume.removed_id not in ("", generation.volume_id)
     is_usable = generation is not None and not is_unrelated and not is_generation_superseded(volume, generation)
     if role is DirectoryRole.PRIMARY and is_usable:
-        home = evolve(home, generation=generation)
+        primary = evolve(primary, generation=generation)
     elif role is not DirectoryRole.OPAQUE:
         source = PromotionSource.EMPTY if role is DirectoryRole.PRIMARY else PromotionSource.NEW
-        home = evolve(home, generation=start_generation(ids.new()), promotion=VolumePromotion(source))
-    return evolve(volume, homes=(*volume.homes, home), is_unlisted=False, removed_id="")
+        primary = evolve(primary, generation=start_generation(ids.new()), promotion=VolumePromotion(source))
+    return evolve(volume, homes=(*volume.homes, primary), is_unlisted=False, removed_id="")

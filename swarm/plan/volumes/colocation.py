@@ -20,7 +20,9 @@ def find_volume_group(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
     """Return the volumes that must be snapshotted together with this one, including itself, sorted by name."""
     names = find_colocated_names(view, [volume.name])
     stored = [view.volumes.get_by_name(name) for name in sorted(names)]
-    return tuple([one for one in stored if one is not None and (not one.is_unlisted or one.name == volume.name)])
+    return tuple(
+        [member for member in stored if member is not None and (not member.is_unlisted or member.name == volume.name)]
+    )
 
 
 def find_colocated_names(view: StoreView, initial_names: Iterable[str]) -> set[str]:
@@ -33,11 +35,11 @@ def find_colocated_names(view: StoreView, initial_names: Iterable[str]) -> set[s
     expanded: _SlotVolumeCache = {}
     merged: set[frozenset[str]] = set()
     while new:
-        for _, found in _find_slots_mounting_volume(view, new.pop(), expanded):
-            if found not in merged:
-                merged.add(found)
-                new += found - names
-                names |= found
+        for _, mounted in _find_slots_mounting_volume(view, new.pop(), expanded):
+            if mounted not in merged:
+                merged.add(mounted)
+                new += mounted - names
+                names |= mounted
     return names
 
 
@@ -60,10 +62,12 @@ def _find_slots_mounting_volume(
 def find_consumer_services(view: StoreView, *names: str) -> list[Service]:
     """Return the services whose current spec mounts one of these volumes in some slot, sorted by id."""
     expanded: _SlotVolumeCache = {}
-    found = {service.id: service for name in names for service, _ in _find_slots_mounting_volume(view, name, expanded)}
-    return [found[id] for id in sorted(found)]
+    services = {
+        service.id: service for name in names for service, _ in _find_slots_mounting_volume(view, name, expanded)
+    }
+    return [services[id] for id in sorted(services)]
 
 
 def find_candidate_services(view: StoreView, name: str) -> list[Service]:
     """Return the services whose current spec may refer to the volume, sorted by id."""
-    return [found for id in view.volumes.find_candidates(name) if (found := view.service(id)) is not None]
+    return [service for id in view.volumes.find_candidates(name) if (service := view.service(id)) is not None]

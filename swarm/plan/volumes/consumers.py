@@ -39,19 +39,19 @@ def find_active_consumers(view: StoreView, name: str) -> list[Task]:
 
 
 def _find_tasks_mounting_volume(view: StoreView, name: str, predicate: Callable[[Task], bool]) -> list[Task]:
-    found: list[Task] = []
+    consumers: list[Task] = []
     for id, slots in view.volumes.find_candidates(name).items():
         by_slot = view.slots_of_service(id)
         tasks = (
             view.tasks_of_service(id)
             if slots is None
-            else [it for slot in sorted(slots) for it in by_slot.get(slot, ())]
+            else [task for slot in sorted(slots) for task in by_slot.get(slot, ())]
         )
         for task in tasks:
             spec = view.spec_of(task) if predicate(task) else None
             if spec is not None and name in expand_volume_names(spec, id, task.slot):
-                found.append(task)
-    return found
+                consumers.append(task)
+    return consumers
 
 
 def is_per_slot_source(source: str) -> bool:

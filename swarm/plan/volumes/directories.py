@@ -73,7 +73,14 @@ def find_data_node(view: StoreView, data: VolumePrimary | LostVolumeData) -> Nod
 
 def find_directory(volume: Volume, node_id: NodeId, location: str = "") -> VolumeDirectory | None:
     """Return a node's directory at this location, or None. The default location is the one that tasks mount."""
-    return next((one for one in volume.directories if one.node_id == node_id and one.location == location), None)
+    return next(
+        (
+            directory
+            for directory in volume.directories
+            if directory.node_id == node_id and directory.location == location
+        ),
+        None,
+    )
 
 
 def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> VolumeDirectory | None:
@@ -82,8 +89,17 @@ def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> VolumeDirec
     The directory is either the replica, or was left behind by an aborted failover.
     """
     roles = (DirectoryRole.REPLICA, DirectoryRole.INCOMING)
-    on_node = (one for one in volume.directories if one.node_id == node_id and not one.set_aside_as)
-    return next((one for one in on_node if one.marker.snapshot == snapshot and one.marker.role in roles), None)
+    on_node = (
+        directory for directory in volume.directories if directory.node_id == node_id and not directory.set_aside_as
+    )
+    return next(
+        (
+            directory
+            for directory in on_node
+            if directory.marker.snapshot == snapshot and directory.marker.role in roles
+        ),
+        None,
+    )
 
 
 def is_unmanaged(volume: Volume) -> bool:
@@ -92,8 +108,8 @@ def is_unmanaged(volume: Volume) -> bool:
     An example is a network share that a user has created on each node. External mounts ignore such a volume's
     placement.
     """
-    mounted = [find_directory(volume, home.node_id) for home in volume.homes if home.generation is None]
-    is_opaque = [one is not None and one.marker.role is DirectoryRole.OPAQUE for one in mounted]
+    mounted = [find_directory(volume, primary.node_id) for primary in volume.homes if primary.generation is None]
+    is_opaque = [directory is not None and directory.marker.role is DirectoryRole.OPAQUE for directory in mounted]
     return 0 < sum(is_opaque) == len(volume.homes)
 
 
@@ -108,20 +124,29 @@ def list_reported_generations(volume: Volume) -> list[Generation]:
     """Return the distinct generations recorded in the marker files of the volume's directories. Each was the volume's
     current generation at some time.
     """
-    return list({one.token: one.marker.generation for one in volume.directories if one.marker.generation}.values())
+    return list(
+        {
+            directory.token: directory.marker.generation
+            for directory in volume.directories
+            if directory.marker.generation
+        }.values()
+    )
 
 
 def find_newest_generations(generations: Iterable[Generation]) -> list[Generation]:
     """Return the generations that are not superseded by any other generation in `generations`, highest number first."""
-    known = list(generations)
-    tips = [one for one in known if not any(other.descends_from(one) for other in known)]
-    return sorted(tips, key=lambda one: (-one.number, one.token))
+    candidates = list(generations)
+    tips = [generation for generation in candidates if not any(other.descends_from(generation) for other in candidates)]
+    return sorted(tips, key=lambda generation: (-generation.number, generation.token))
 
 
 def is_generation_superseded(volume: Volume, generation: Generation) -> bool:
     """Return whether a descendant of this generation is recorded in the store or in any directory's marker file."""
-    known = [*list_reported_generations(volume), *(home.generation for home in volume.homes if home.generation)]
-    return any(other.descends_from(generation) for other in known)
+    generations = [
+        *list_reported_generations(volume),
+        *(primary.generation for primary in volume.homes if primary.generation),
+    ]
+    return any(other.descends_from(generation) for other in generations)
 
 
 def find_conflicts(volume: Volume) -> list[VolumeDirectory]:
@@ -130,13 +155,13 @@ def find_conflicts(volume: Volume) -> list[VolumeDirectory]:
     A directory conflicts if it is marked as a primary, but its generation is neither a current generation nor an
     ancestor of a current generation.
     """
-    current = [home.generation for home in volume.homes if home.generation is not None]
+    current = [primary.generation for primary in volume.homes if primary.generation is not None]
     return [
-        one
-        for one in volume.directories
-        if one.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNREADABLE)
-        and one.is_mounted_path
-        and (generation := one.marker.generation) is not None
+        directory
+        for directory in volume.directories
+        if directory.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNREADABLE)
+        and directory.is_mounted_path
+        and (generation := directory.marker.generation) is not None
         and any(generation.volume_id == other.volume_id for other in current)
         and all(generation.token != other.token for other in current)
         and not is_generation_superseded(volume, generation)
@@ -148,27 +173,27 @@ def classify_directory(volume: Volume, directory: VolumeDirectory) -> DirectoryR
     marker, generation = directory.marker, directory.marker.generation
     if marker.role is DirectoryRole.UNREADABLE:
         return DirectoryRelation.UNKNOWN
-    current = [home.generation for home in volume.homes if home.generation is not None]
-    home = next((home for home in volume.homes if home.node_id == directory.node_id), None)
+    current = [primary.generation for primary in volume.homes if primary.generation is not None]
+    primary = next((primary for primary in volume.homes if primary.node_id == directory.node_id), None)
     if (
-        home is not None
+        primary is not None
         and directory.is_mounted_path
-        and (not home.generation or is_primary_of(directory, home.generation))
+        and (not primary.generation or is_primary_of(directory, primary.generation))
     ):
         return DirectoryRelation.CURRENT
     if generation is None:
         # An earlier release wrote this directory. Its replicas and the leftovers of its moves were copied from the primary.
         is_leftover = marker.role in (DirectoryRole.REPLICA, DirectoryRole.SUPERSEDED) and not directory.set_aside_as
-        is_included = any(marker.snapshot in one.includes for one in current)
-        is_original = bool(current) and all(set(one.ancestors) <= set(one.includes) for one in current)
+        is_included = any(marker.snapshot in other.includes for other in current)
+        is_original = bool(current) and all(set(other.ancestors) <= set(other.includes) for other in current)
         return DirectoryRelation.INCLUDED if is_included or (is_leftover and is_original) else DirectoryRelation.UNKNOWN
-    if any(generation.descends_from(one) for one in current):
+    if any(generation.descends_from(other) for other in current):
         return DirectoryRelation.NEWER
     # Quarantined data was not provably obsolete at the time, and a second primary may have writes of its own.
     is_suspect = directory.set_aside_as or marker.role is DirectoryRole.PRIMARY
-    if not is_suspect and any(one.has_all_writes_of(generation, marker.snapshot) for one in current):
+    if not is_suspect and any(other.has_all_writes_of(generation, marker.snapshot) for other in current):
         return DirectoryRelation.INCLUDED
-    if any(one.volume_id == generation.volume_id or one.descends_from(generation) for one in current):
+    if any(other.volume_id == generation.volume_id or other.descends_from(generation) for other in current):
         return DirectoryRelation.DIVERGED
     return DirectoryRelation.SEPARATE if current else DirectoryRelation.UNKNOWN
 

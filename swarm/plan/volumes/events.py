@@ -50,8 +50,8 @@ def find_volume_events(view: StoreView, old_volume: Volume, new_volume: Volume, 
     if new_volume.is_unlisted:
         return
     yield from _find_aborted_move(view, old_volume, new_volume)
-    for home in new_volume.homes:
-        if event := _find_primary_event(view, old_volume, new_volume, home, now):
+    for primary in new_volume.homes:
+        if event := _find_primary_event(view, old_volume, new_volume, primary, now):
             yield event
     yield from _find_conflict_change(view, old_volume, new_volume)
     yield from _find_quarantine_events(view, old_volume, new_volume)
@@ -81,10 +81,10 @@ def _find_primary_event(
     Return None if the directory was already a primary, or if the volume is being recorded for the first time.
     """
     generation, move, recovery = primary.generation, old_volume.move, old_volume.copies.recovery
-    earlier = [one.generation for one in old_volume.homes if one.generation is not None]
+    earlier = [old.generation for old in old_volume.homes if old.generation is not None]
     if not old_volume.homes or generation in earlier:
         return None
-    former_primary = ", ".join(one.hostname or "an unknown node" for one in old_volume.homes)
+    former_primary = ", ".join(old.hostname or "an unknown node" for old in old_volume.homes)
     token, is_new_node = "" if generation is None else generation.token, primary.node_id not in old_volume.nodes
 
     # Moves and failovers name their generation in advance, unless a node of an earlier release takes part.
@@ -107,8 +107,8 @@ def _find_primary_event(
         return None
 
     # A token that is on a disk before the store has it was committed in a history that the store has lost.
-    if any(token in (one.token, one.marker.successor) for one in new_volume.directories):
-        if not any(generation.descends_from(one) for one in earlier):
+    if any(token in (directory.token, directory.marker.successor) for directory in new_volume.directories):
+        if not any(generation.descends_from(other) for other in earlier):
             return None
         node_name = primary.hostname or "a node that has not reported yet"
         text = f"the newest data is generation {generation.number} on {node_name}, not the data on {former_primary}"
@@ -147,5 +147,7 @@ def _find_quarantine_events(view: StoreView, old_volume: Volume, new_volume: Vol
 
 
 def _list_quarantined_directories(volume: Volume) -> set[tuple[NodeId, str]]:
-    reported = {(one.node_id, one.set_aside_as) for one in volume.directories if one.set_aside_as}
-    return reported | {(one.node_id, one.name) for one in volume.copies.lost if one.is_set_aside}
+    reported = {
+        (directory.node_id, directory.set_aside_as) for directory in volume.directories if directory.set_aside_as
+    }
+    return reported | {(lost.node_id, lost.name) for lost in volume.copies.lost if lost.is_set_aside}

@@ -51,12 +51,18 @@ def find_volume_loss(
 
 def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem | None:
     """Return a `VolumeProblem` if the volume's data exists only on nodes that have left the cluster, and None otherwise."""
-    homes = find_usable_primaries(view, volume)
-    if not homes or volume.copies.recovery is not None or any(find_data_node(view, home) is not None for home in homes):
+    primaries = find_usable_primaries(view, volume)
+    if (
+        not primaries
+        or volume.copies.recovery is not None
+        or any(find_data_node(view, primary) is not None for primary in primaries)
+    ):
         return None
-    node_names = format_list([home.hostname or home.node_id for home in homes])
+    node_names = format_list([primary.hostname or primary.node_id for primary in primaries])
     text, group = f"volume {volume.name} is on {node_names}, which left the cluster", find_volume_group(view, volume)
-    given_up = [home for one in group if (home := find_lost_primary(view, one)) is not None and home.is_given_up]
+    given_up = [
+        primary for member in group if (primary := find_lost_primary(view, member)) is not None and primary.is_given_up
+    ]
     if len(given_up) == len(group) and find_failover_replica(view, group) is not None:
         return VolumeProblem(text)  # it fails over as soon as a task needs it
     empty_start_hint = f"to start with an empty volume, run `swarm volume promote {volume.name} NODE --empty`"
@@ -67,25 +73,25 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
 
 
 def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
-    home, group = volume.homes[0], find_volume_group(view, volume)
-    node, kept = find_data_node(view, home), find_common_replicas(group)
-    node_name = home.hostname or home.node_id
+    primary, group = volume.homes[0], find_volume_group(view, volume)
+    node, replicas = find_data_node(view, primary), find_common_replicas(group)
+    node_name = primary.hostname or primary.node_id
     node_status = (
         f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
     )
     text = f"volume {volume.name} is on {node_name}, which {node_status}"
-    if not kept:
+    if not replicas:
         recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
         return VolumeLoss(
             f"{text}; there is no copy",
             f"{recovery_hint}, or run `swarm volume update {volume.name} --home NODE` with the node that has the data",
         )
-    copy = max(kept, key=lambda copy: copy.at)
+    copy = max(replicas, key=lambda copy: copy.at)
     text += f"; newest copy: {copy.hostname}, {format_span(now - copy.at)} old"
     usable = find_failover_replica(view, group)
     if usable is None:
         return VolumeLoss(text, f"bring node {node_name} or {copy.hostname} back")
-    if node is None and not home.is_given_up:
+    if node is None and not primary.is_given_up:
         return VolumeLoss(
             text,
             f"run `swarm volume move {volume.name} {format_node_name(view, copy.node_id)}` to fail over to the copy",
@@ -96,7 +102,7 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
         text += f", which is more than --copy-max-age allows ({format_span(merge_replication_rules(group).effective_max_age_s)})"
     elif merge_replication_rules(group).on_loss is FailoverPolicy.COPY:
         text += f", which will be used once {node_name} is known to have stopped its tasks"
-        specs = [view.spec_of(task) for one in group for task in find_unfinished_consumers(view, one.name)]
+        specs = [view.spec_of(task) for member in group for task in find_unfinished_consumers(view, member.name)]
         if all(spec is not None and spec.at_most_one for spec in specs):
             return VolumeLoss(text, "")  # their leases expire without an operator
     return VolumeLoss(

@@ -97,9 +97,9 @@ def _start_failover(
 
 def _has_no_writers(view: StoreView, volume: Volume, on_loss: FailoverPolicy) -> bool:
     """Return True if it is certain that no task is still writing to the volume on its lost node."""
-    home = volume.homes[0]
-    node = find_data_node(view, home)
-    is_off = home.is_given_up if node is None else is_fenced(node) or on_loss is FailoverPolicy.COPY
+    primary = volume.homes[0]
+    node = find_data_node(view, primary)
+    is_off = primary.is_given_up if node is None else is_fenced(node) or on_loss is FailoverPolicy.COPY
     return is_off and not find_unfinished_consumers(view, volume.name)
 
 
@@ -142,9 +142,9 @@ def apply_failover_report(
         copies, recovery = volume.copies, volume.copies.recovery
         if recovery is None or (recovery.moment, recovery.node_id) != (snapshot, target):
             continue
-        kept = tuple([copy for copy in copies.kept if copy.node_id != target])
+        replicas = tuple([copy for copy in copies.kept if copy.node_id != target])
         if is_gone:
-            changes.append(Update(evolve(volume, copies=evolve(copies, recovery=None, kept=kept))))
+            changes.append(Update(evolve(volume, copies=evolve(copies, recovery=None, kept=replicas))))
             continue
         if error:
             changes.append(Update(evolve(volume, copies=evolve(copies, recovery=evolve(recovery, error=error)))))
@@ -154,12 +154,14 @@ def apply_failover_report(
 
 
 def _complete_failover(view: StoreView, volume: Volume, recovery: VolumeFailover, now: Instant) -> Volume:
-    home = VolumePrimary(recovery.node_id, format_node_name(view, recovery.node_id))
+    primary = VolumePrimary(recovery.node_id, format_node_name(view, recovery.node_id))
     if recovery.successor:
         replica = find_snapshot(volume, recovery.node_id, recovery.moment)
         generation = derive_promoted_generation(volume, volume.homes, replica, recovery.moment, recovery.successor)
-        home = evolve(
-            home, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=recovery.successor)
+        primary = evolve(
+            primary,
+            generation=generation,
+            promotion=VolumePromotion(PromotionSource.DIRECTORY, token=recovery.successor),
         )
     name = make_lost_volume_name(volume.name, now)
     lost = [
@@ -167,7 +169,7 @@ def _complete_failover(view: StoreView, volume: Volume, recovery: VolumeFailover
         for old in volume.homes
         if old.node_id
     ]
-    after = replace_primaries(volume, (home,))
+    after = replace_primaries(volume, (primary,))
     return evolve(after, copies=evolve(after.copies, lost=(*after.copies.lost, *lost)[-LOSS_HISTORY_MAX:]))
 
 
@@ -193,13 +195,13 @@ def apply_quarantine_report(
     if volume is None:
         return ()
     lost = list[LostVolumeData]()
-    for one in volume.copies.lost:
-        if one.is_set_aside or not is_lost_data_on(view, one, target):
-            lost.append(one)
+    for lost_data in volume.copies.lost:
+        if lost_data.is_set_aside or not is_lost_data_on(view, lost_data, target):
+            lost.append(lost_data)
         elif error:
-            lost.append(evolve(one, error=error))
+            lost.append(evolve(lost_data, error=error))
         elif quarantine_name:
-            lost.append(evolve(one, name=quarantine_name, is_set_aside=True, error=""))
+            lost.append(evolve(lost_data, name=quarantine_name, is_set_aside=True, error=""))
     changed = evolve(volume, copies=evolve(volume.copies, lost=tuple(lost)))
     return () if changed == volume else (Update(changed),)
 
@@ -211,22 +213,24 @@ def format_utc_date(now: Instant) -> str:
 
 def find_returned_nodes(view: StoreView, volume: Volume) -> Iterable[tuple[Node, LostVolumeData]]:
     """Yield each lost node that has come back, with the data that it must quarantine."""
-    for one in volume.copies.lost:
-        node = None if one.is_set_aside else find_data_node(view, one)
+    for lost_data in volume.copies.lost:
+        node = None if lost_data.is_set_aside else find_data_node(view, lost_data)
         if node is not None and node.status.state is NodeState.READY:
-            yield node, one
+            yield node, lost_data
 
 
 def list_volumes_only_on(view: StoreView, node: Node) -> list[Volume]:
     """Return the volumes whose only primary is on this node."""
-    homes = ((volume, find_data_node(view, volume.homes[0])) for volume in view.volumes.all() if len(volume.homes) == 1)
-    return [volume for volume, home in homes if home is not None and home.id == node.id]
+    volume_nodes = (
+        (volume, find_data_node(view, volume.homes[0])) for volume in view.volumes.all() if len(volume.homes) == 1
+    )
+    return [volume for volume, primary in volume_nodes if primary is not None and primary.id == node.id]
 
 
 def abandon_node_volumes(view: StoreView, node: Node) -> Transaction:
     """Return the changes to a node's volumes when it is forcibly removed, so that they no longer wait for the node."""
-    homes = [(volume, evolve(volume.homes[0], is_given_up=True)) for volume in list_volumes_only_on(view, node)]
-    return tuple([Update(evolve(volume, homes=(home,))) for volume, home in homes])
+    abandoned = [(volume, evolve(volume.homes[0], is_given_up=True)) for volume in list_volumes_only_on(view, node)]
+    return tuple([Update(evolve(volume, homes=(primary,))) for volume, primary in abandoned])
 
 
 def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instant, ids: IdGenerator) -> Transaction:
@@ -236,7 +240,7 @@ def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instan
     """
     group = find_volume_group(view, volume)
     copy = next((copy for copy in find_common_replicas(group) if copy.node_id == target.id), None)
-    has_left = all(len(one.homes) == 1 and find_data_node(view, one.homes[0]) is None for one in group)
+    has_left = all(len(member.homes) == 1 and find_data_node(view, member.homes[0]) is None for member in group)
     if copy is None or not has_left or not can_transfer_now(target):
         return ()
     return _start_failover(view, group, copy, now, ids)

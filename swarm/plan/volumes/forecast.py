@@ -33,12 +33,14 @@ def assume_node_reports(view: StoreView, now: Instant) -> list[Transaction]:
 
 
 def _assume_promotions(view: StoreView, volume: Volume) -> Volume:
-    for home in volume.homes:
-        is_due = home.promotion is not None and not home.promotion.error
-        if is_due and _is_ready(view, home.node_id) and has_reported_directories(view.node(home.node_id)):
-            homes = tuple([evolve(one, promotion=None) if one is home else one for one in volume.homes])
+    for primary in volume.homes:
+        is_due = primary.promotion is not None and not primary.promotion.error
+        if is_due and _is_ready(view, primary.node_id) and has_reported_directories(view.node(primary.node_id)):
+            primaries = tuple([evolve(other, promotion=None) if other is primary else other for other in volume.homes])
             volume = _replace_directory_marker(
-                evolve(volume, homes=homes), home.node_id, VolumeMarker(DirectoryRole.PRIMARY, home.generation)
+                evolve(volume, homes=primaries),
+                primary.node_id,
+                VolumeMarker(DirectoryRole.PRIMARY, primary.generation),
             )
     return volume
 
@@ -62,9 +64,9 @@ def _assume_move(view: StoreView, volume: Volume, now: Instant) -> Volume:
 
 
 def _replace_directory_marker(volume: Volume, node_id: NodeId, marker: VolumeMarker) -> Volume:
-    others = [one for one in volume.directories if one.node_id != node_id or one.location]
+    others = [directory for directory in volume.directories if directory.node_id != node_id or directory.location]
     directories = [*others, VolumeDirectory(volume.name, marker, node_id=node_id)]
-    return evolve(volume, directories=tuple(sorted(directories, key=lambda one: (one.node_id, one.location))))
+    return evolve(volume, directories=tuple(sorted(directories, key=lambda entry: (entry.node_id, entry.location))))
 
 
 def _is_ready(view: StoreView, id: NodeId) -> bool:

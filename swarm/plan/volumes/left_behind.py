@@ -26,36 +26,36 @@ NODE_DATA_WARNINGS_MAX = 20
 def list_drain_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
     """Describe the data that is still on a drained node. Call it once no more volumes are going to migrate."""
     node = format_node_name(view, node_id)
-    found = [
+    warnings = [
         f"volume {volume.name} stays on {node}: {_explain_unmoved_volume(view, volume, node_id)}"
         for volume in _list_volumes_on(view, node_id)
     ]
     # The task of a global service has no replacement that could miss its data.
-    found += [
+    warnings += [
         f"{state} of {format_task_name(view, task)} stays on {node}: this kind of data is not migrated"
         for task, state in _find_untracked_state_on_node(view, node_id)
         if task.slot or task.job_iteration is not None
     ]
-    return _truncate_warnings(found)
+    return _truncate_warnings(warnings)
 
 
 def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
     """Describe the data that the cluster loses if the node leaves now."""
-    found: list[str] = []
+    warnings: list[str] = []
     for volume in _list_volumes_on(view, node_id):
         replicas = [copy.hostname for copy in volume.copies.kept if copy.node_id != node_id]
         if len(volume.homes) > 1:
-            found.append(f"this node has its own instance of volume {volume.name}, which no other node shares")
+            warnings.append(f"this node has its own instance of volume {volume.name}, which no other node shares")
         elif replicas:
-            found.append(
+            warnings.append(
                 f"this node has the newest data of volume {volume.name}; an older copy is on {format_list(replicas)}"
             )
         else:
-            found.append(f"only this node has the data of volume {volume.name}")
+            warnings.append(f"only this node has the data of volume {volume.name}")
     for task, state in _find_untracked_state_on_node(view, node_id):
         fate = "is deleted with its container" if state.is_anonymous else "exists only on this node"
-        found.append(f"{state} of {format_task_name(view, task)} {fate}")
-    return _truncate_warnings(found)
+        warnings.append(f"{state} of {format_task_name(view, task)} {fate}")
+    return _truncate_warnings(warnings)
 
 
 def _list_volumes_on(view: StoreView, node_id: NodeId) -> list[Volume]:

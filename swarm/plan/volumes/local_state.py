@@ -78,22 +78,22 @@ def list_local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalS
     runtime = spec.task.runtime
     if type(runtime) is not ContainerSpec:
         return []
-    found = [state for mount in runtime.mounts if (state := _classify_mount(mount)) is not None]
+    states = [state for mount in runtime.mounts if (state := _classify_mount(mount)) is not None]
     if task is not None:
-        found += [LocalState(LocalStateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
-    if found and isinstance(spec.mode, ReplicatedJob | GlobalJob):
+        states += [LocalState(LocalStateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
+    if states and isinstance(spec.mode, ReplicatedJob | GlobalJob):
         # Every run of a job starts with empty anonymous volumes, so they are scratch space.
-        return [state for state in found if not state.is_anonymous]
-    return found
+        return [state for state in states if not state.is_anonymous]
+    return states
 
 
 def list_untracked_state(view: StoreView, task: Task) -> list[LocalState]:
     """Return the task's node-local state that the cluster neither tracks nor migrates."""
     spec = view.spec_of(task)
-    if spec is None or not (found := list_local_state(spec, task)):
+    if spec is None or not (states := list_local_state(spec, task)):
         return []
     tracked = set(expand_volume_names(spec, task.service_id, task.slot).values())
-    return [state for state in found if state.name not in tracked]
+    return [state for state in states if state.name not in tracked]
 
 
 def _classify_mount(mount: Mount) -> LocalState | None:
@@ -108,7 +108,7 @@ def _classify_mount(mount: Mount) -> LocalState | None:
     options = mount.driver_options.get("o", "").split(",")
     if "bind" in options or "rbind" in options:
         return _classify_bind(mount, mount.driver_options.get("device", ""))
-    if mount.driver_options.get("type") in _NON_LOCAL_FS_TYPES or any(each.startswith("addr=") for each in options):
+    if mount.driver_options.get("type") in _NON_LOCAL_FS_TYPES or any(option.startswith("addr=") for option in options):
         return None
     if not mount.source:
         return None if mount.read_only else LocalState(LocalStateKind.ANONYMOUS_VOLUME, mount.target)

@@ -69,10 +69,15 @@ def start_move(
     view: StoreView, volume: Volume, target: NodeId, now: Instant, ids: IdGenerator, *, is_drain: bool = False
 ) -> Volume:
     """Return the volume with a new move from its only primary node to `target`."""
-    (home,) = volume.homes
-    has_markers = home.generation is not None or writes_markers(view.node(target))
+    (primary,) = volume.homes
+    has_markers = primary.generation is not None or writes_markers(view.node(target))
     move = VolumeMove(
-        home.node_id, target, ids.new(), started_at=now, is_drain=is_drain, successor=ids.new() if has_markers else ""
+        primary.node_id,
+        target,
+        ids.new(),
+        started_at=now,
+        is_drain=is_drain,
+        successor=ids.new() if has_markers else "",
     )
     return evolve(volume, move=move)
 
@@ -107,27 +112,31 @@ def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPla
     node is still copying data.
     """
     group = find_volumes_moving_together(view, volume)
-    moves = [one.move for one in group if one.move is not None]
+    moves = [member.move for member in group if member.move is not None]
     if not moves:
         return MoveStepPlan()
     if moves[0].is_drain and not _is_drained(view.node(moves[0].source)):
-        return MoveStepPlan(tuple([Update(cancel_move(one)) for one in group]))
+        return MoveStepPlan(tuple([Update(cancel_move(member)) for member in group]))
     # The cases below apply to the whole group, so it advances only as fast as its slowest volume.
-    if all(_is_move_data_complete(view, one) for one in group) and not _find_lost_node(view, moves[0]):
-        return MoveStepPlan(tuple([Update(_complete_move(view, one)) for one in group]))
+    if all(_is_move_data_complete(view, member) for member in group) and not _find_lost_node(view, moves[0]):
+        return MoveStepPlan(tuple([Update(_complete_move(view, member)) for member in group]))
     if error := _find_reason_to_abort(view, group, now):
-        return MoveStepPlan(tuple([Update(_abort_move(one, error, now)) for one in group]))
+        return MoveStepPlan(tuple([Update(_abort_move(member, error, now)) for member in group]))
     if any(move.step is VolumeMovePhase.COPYING for move in moves):
         is_unreported = any(map(_has_no_directory, group))
         return MoveStepPlan(wake_at=Instant(moves[0].started_at + FIRST_REPORT_TIMEOUT_S) if is_unreported else None)
-    writers = list({task.id: task for one in group for task in find_unfinished_consumers(view, one.name)}.values())
+    writers = list(
+        {task.id: task for member in group for task in find_unfinished_consumers(view, member.name)}.values()
+    )
     if any(move.step is VolumeMovePhase.COPIED for move in moves):
         if moves[0].is_drain and any(_is_running_job(view, task) for task in writers):
             return MoveStepPlan()  # a drain lets jobs finish
         deadline = _compute_deadline(view, moves[0], writers, now)
-        waiting = [one for one in group if one.move is not None and one.move.step is VolumeMovePhase.COPIED]
+        waiting = [member for member in group if member.move is not None and member.move.step is VolumeMovePhase.COPIED]
         return MoveStepPlan(
-            tuple([Update(_update_move(one, step=VolumeMovePhase.STOPPING, deadline=deadline)) for one in waiting])
+            tuple(
+                [Update(_update_move(member, step=VolumeMovePhase.STOPPING, deadline=deadline)) for member in waiting]
+            )
         )
     deadline_at = min((move.deadline for move in moves if move.deadline), default=None)
     return MoveStepPlan(_stop_writers_or_start_final_copy(view, group, writers), deadline_at)
@@ -138,8 +147,10 @@ def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], 
     the changes that start the final copy pass.
     """
     if not writers:
-        stopped = [one for one in group if one.move is not None and one.move.step is VolumeMovePhase.STOPPING]
-        return tuple([Update(_update_move(one, step=VolumeMovePhase.LAST, error="")) for one in stopped])
+        stopped = [
+            volume for volume in group if volume.move is not None and volume.move.step is VolumeMovePhase.STOPPING
+        ]
+        return tuple([Update(_update_move(volume, step=VolumeMovePhase.LAST, error="")) for volume in stopped])
     move = group[0].move
     assert move is not None, "every volume in the group must have a move"
     reason = TaskReason(
@@ -147,17 +158,21 @@ def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], 
     )
     # A task may have been assigned just before the stop. Admission keeps it from starting; without markers it may have written.
     repeated = [
-        one for one in group if one.move and one.move.step is VolumeMovePhase.LAST and one.homes[0].generation is None
+        volume
+        for volume in group
+        if volume.move and volume.move.step is VolumeMovePhase.LAST and volume.homes[0].generation is None
     ]
     return (
         *[Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in writers if task.is_live],
-        *[Update(_update_move(one, step=VolumeMovePhase.STOPPING, error="", is_whole=False)) for one in repeated],
+        *[Update(_update_move(volume, step=VolumeMovePhase.STOPPING, error="", is_whole=False)) for volume in repeated],
     )
 
 
 def _compute_deadline(view: StoreView, move: VolumeMove, writers: Iterable[Task], now: Instant) -> Instant:
     runtimes = [spec.task.runtime for task in writers if (spec := view.spec_of(task)) is not None]
-    grace_s = max((one.stop_grace_s or 0.0 for one in runtimes if isinstance(one, ContainerSpec)), default=0.0)
+    grace_s = max(
+        (runtime.stop_grace_s or 0.0 for runtime in runtimes if isinstance(runtime, ContainerSpec)), default=0.0
+    )
     return Instant(now + grace_s + min(max(now - move.started_at, FINAL_COPY_TIMEOUT_MIN_S), FINAL_COPY_TIMEOUT_MAX_S))
 
 
@@ -211,15 +226,17 @@ def _is_move_data_complete(view: StoreView, volume: Volume) -> bool:
 def _complete_move(view: StoreView, volume: Volume) -> Volume:
     move, before = volume.move, volume.homes[0].generation
     assert move is not None, "cannot complete a move that does not exist"
-    home = VolumePrimary(move.target, format_node_name(view, move.target))
+    primary = VolumePrimary(move.target, format_node_name(view, move.target))
     if move.successor and writes_markers(view.node(move.target)):
         generation = start_generation(move.successor) if before is None else continue_generation(before, move.successor)
-        home = evolve(
-            home, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=move.successor)
+        primary = evolve(
+            primary, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=move.successor)
         )
     # A replica on the primary node protects against nothing.
-    copies = evolve(volume.copies, kept=tuple([one for one in volume.copies.kept if one.node_id != move.target]))
-    return evolve(volume, homes=(home,), copies=copies, move=None, move_failure=None, verification=None)
+    copies = evolve(
+        volume.copies, kept=tuple([replica for replica in volume.copies.kept if replica.node_id != move.target])
+    )
+    return evolve(volume, homes=(primary,), copies=copies, move=None, move_failure=None, verification=None)
 
 
 def cancel_move(volume: Volume) -> Volume:
@@ -227,14 +244,14 @@ def cancel_move(volume: Volume) -> Volume:
     move = volume.move
     if move is None:
         return volume
-    home = volume.homes[0]
-    if not move.is_whole or home.generation is None or not move.successor:
+    primary = volume.homes[0]
+    if not move.is_whole or primary.generation is None or not move.successor:
         return evolve(volume, move=None)
     # The request to supersede the source may have been carried out, or may still be in flight. A new generation
     # reverses the former and invalidates the latter, because that request names the old token.
-    generation = continue_generation(home.generation, f"{move.successor}-aborted")
-    promotion = VolumePromotion(PromotionSource.DIRECTORY, token=home.generation.token)
-    return evolve(volume, homes=(evolve(home, generation=generation, promotion=promotion),), move=None)
+    generation = continue_generation(primary.generation, f"{move.successor}-aborted")
+    promotion = VolumePromotion(PromotionSource.DIRECTORY, token=primary.generation.token)
+    return evolve(volume, homes=(evolve(primary, generation=generation, promotion=promotion),), move=None)
 
 
 def _abort_move(volume: Volume, error: str, now: Instant) -> Volume:
@@ -284,13 +301,13 @@ def find_colocated_volumes(view: StoreView, volume: Volume) -> list[Volume]:
 
     A volume is colocated if it is on the same nodes and a service or an unfinished task uses both volumes together.
     """
-    names = {one.name for one in find_volume_group(view, volume)}
+    names = {member.name for member in find_volume_group(view, volume)}
     for task in find_unfinished_consumers(view, volume.name):
         spec = view.spec_of(task)
         if spec is not None:
             names.update(expand_volume_names(spec, task.service_id, task.slot))
     stored = [view.volumes.get_by_name(name) for name in sorted(names)]
-    return [one for one in stored if one is not None and one.nodes == volume.nodes]
+    return [member for member in stored if member is not None and member.nodes == volume.nodes]
 
 
 def find_volumes_moving_together(view: StoreView, volume: Volume) -> list[Volume]:
@@ -298,9 +315,9 @@ def find_volumes_moving_together(view: StoreView, volume: Volume) -> list[Volume
     if volume.move is None:
         return []
     return [
-        one
-        for one in find_colocated_volumes(view, volume)
-        if one.move is not None and one.move.target == volume.move.target
+        member
+        for member in find_colocated_volumes(view, volume)
+        if member.move is not None and member.move.target == volume.move.target
     ]
 
 
@@ -329,7 +346,7 @@ def find_drain_moves(view: StoreView, quarantined: Collection[str] = ()) -> list
     Every volume that a service uses is moved, whether or not a task is running. A volume with data on several nodes
     stays, since its tasks can run on the other nodes. The volumes and services in `quarantined` are skipped.
     """
-    found: list[DrainMove] = []
+    moves: list[DrainMove] = []
     seen: set[str] = set(quarantined)
     targets: MoveTargets | None = None
     for volume in view.volumes.all():
@@ -337,17 +354,20 @@ def find_drain_moves(view: StoreView, quarantined: Collection[str] = ()) -> list
             continue
         with working_on(volume.name):
             colocated = find_colocated_volumes(view, volume)
-            seen.update(one.name for one in colocated)
-            services = find_consumer_services(view, *(one.name for one in colocated))
+            seen.update(member.name for member in colocated)
+            services = find_consumer_services(view, *(member.name for member in colocated))
             if not services or any(service.id in quarantined for service in services):
                 continue
-            if any(one.move is not None or check_move_source(view, one) or _has_no_directory(one) for one in colocated):
+            if any(
+                member.move is not None or check_move_source(view, member) or _has_no_directory(member)
+                for member in colocated
+            ):
                 continue
             targets = targets or MoveTargets(view)
             if (target := targets.choose(colocated)) is not None:
                 targets.reserve(colocated, target)
-                found.append(DrainMove(tuple(colocated), target, max(map(_compute_retry_time, colocated))))
-    return found
+                moves.append(DrainMove(tuple(colocated), target, max(map(_compute_retry_time, colocated))))
+    return moves
 
 
 def _compute_retry_time(volume: Volume) -> Instant:

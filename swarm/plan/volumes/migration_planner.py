@@ -88,7 +88,7 @@ class MovesPlanner:
             if key in seen:
                 continue
             with working_on(key):
-                seen.update(one.name for one in find_volumes_moving_together(view, volume))
+                seen.update(member.name for member in find_volumes_moving_together(view, volume))
                 step = plan_move_step(view, volume, now)
             groups += filter(None, [step.changes])
             if step.wake_at is not None:
@@ -99,7 +99,9 @@ class MovesPlanner:
                 if now < move.not_before:
                     wake[DRAINED_NODES_KEY] = min(move.not_before, wake.get(DRAINED_NODES_KEY, move.not_before))
                 else:
-                    started = [start_move(view, one, move.target, now, ids, is_drain=True) for one in move.volumes]
+                    started = [
+                        start_move(view, member, move.target, now, ids, is_drain=True) for member in move.volumes
+                    ]
                     groups.append(tuple(map(Update, started)))
         return Plan(VolumeMovesMemory(frozenset(names), has_drained, memory.aside), tuple(groups), wake)
 

@@ -92,18 +92,18 @@ def compute_volume_affinity(
     `claimed_nodes` maps volume names to the nodes that other tasks with that volume have just been assigned to.
     """
     volumes = list_slot_volumes(spec, service.id, slot)
-    stays = [
-        stay
-        for one in volumes
-        if (stay := _compute_single_volume_affinity(view, service, one, claimed_nodes.get(one.name, ())))
+    affinities = [
+        affinity
+        for volume in volumes
+        if (affinity := _compute_single_volume_affinity(view, service, volume, claimed_nodes.get(volume.name, ())))
     ]
-    if not stays:
+    if not affinities:
         return None
     return VolumeAffinity(
-        frozenset.intersection(*(stay.nodes for stay in stays)),
-        "; ".join(stay.text for stay in stays),
-        names=tuple([name for stay in stays for name in stay.names]),
-        remedy=next((stay.remedy for stay in stays if stay.remedy), ""),
+        frozenset.intersection(*(affinity.nodes for affinity in affinities)),
+        "; ".join(affinity.text for affinity in affinities),
+        names=tuple([name for affinity in affinities for name in affinity.names]),
+        remedy=next((affinity.remedy for affinity in affinities if affinity.remedy), ""),
         allows_drained=is_held_by_failed_move(view, spec, service.id, slot),
     )
 
@@ -119,17 +119,19 @@ def _compute_single_volume_affinity(
             return VolumeAffinity(frozenset(), transition)
         if problem := find_blocking_problem(view, stored):
             return VolumeAffinity(frozenset(), problem.text, remedy=problem.remedy)
-    places = find_volume_nodes(view, volume, claimed_nodes)
-    present = {id: name for id, name in places.items() if view.node(id) is not None}
+    data_nodes = find_volume_nodes(view, volume, claimed_nodes)
+    in_cluster = {id: name for id, name in data_nodes.items() if view.node(id) is not None}
     mode = service.spec.mode
-    wanted = mode.replicas if isinstance(mode, Replicated) and not (volume.is_slot_scoped or volume.is_external) else 1
+    desired = mode.replicas if isinstance(mode, Replicated) and not (volume.is_slot_scoped or volume.is_external) else 1
     # The task is unrestricted if the volume exists nowhere yet, or if the service needs it on more nodes than have it.
-    if not places or (present and len(present) < wanted and (stored is None or not _is_data_unreachable(view, stored))):
+    if not data_nodes or (
+        in_cluster and len(in_cluster) < desired and (stored is None or not _is_data_unreachable(view, stored))
+    ):
         return _exclude_nodes_with_stale_data(view, stored)
     moves = "" if stored is None or stored.move is None else _describe_move(view, stored.move)
-    text = f"volume {volume.name}{moves} is on {format_list(sorted((present or places).values()))}"
+    text = f"volume {volume.name}{moves} is on {format_list(sorted((in_cluster or data_nodes).values()))}"
     return VolumeAffinity(
-        frozenset(present), text if present else f"{text}, which left the cluster", names=(volume.name,)
+        frozenset(in_cluster), text if in_cluster else f"{text}, which left the cluster", names=(volume.name,)
     )
 
 
@@ -156,7 +158,7 @@ def is_held_by_failed_move(view: StoreView, spec: ServiceSpec, service_id: Servi
 
 def find_blocking_problem(view: StoreView, volume: Volume) -> VolumeProblem | None:
     """Return the volume's problem if it affects every primary node on which a task could start, otherwise None."""
-    problems = [find_volume_problem(view, volume, only_on=home) for home in find_usable_primaries(view, volume)]
+    problems = [find_volume_problem(view, volume, only_on=primary) for primary in find_usable_primaries(view, volume)]
     return problems[0] if problems and all(problems) else None
 
 
@@ -180,48 +182,48 @@ def find_usable_primaries(view: StoreView, volume: Volume) -> tuple[VolumePrimar
     """Return the volume's primaries on which tasks may start. If a service was scaled down to one replica, the extra
     primaries are excluded, so that the service goes back to its original data.
     """
-    originals = tuple([home for home in volume.homes if not home.is_extra])
+    originals = tuple([primary for primary in volume.homes if not primary.is_extra])
     if len(originals) == len(volume.homes) or count_desired_primaries(view, volume.name) > 1:
         return volume.homes
-    return originals if any(not home.is_given_up for home in originals) else volume.homes
+    return originals if any(not primary.is_given_up for primary in originals) else volume.homes
 
 
 def may_add_primary(view: StoreView, volume: Volume) -> bool:
     """Return whether a task may create a separate, empty volume of this name on another node."""
-    present = sum(find_data_node(view, home) is not None for home in volume.homes)
-    return 0 < present < count_desired_primaries(view, volume.name) and not _is_data_unreachable(view, volume)
+    count = sum(find_data_node(view, primary) is not None for primary in volume.homes)
+    return 0 < count < count_desired_primaries(view, volume.name) and not _is_data_unreachable(view, volume)
 
 
 def _is_data_unreachable(view: StoreView, volume: Volume) -> bool:
     """Return True if no node that has the volume's data is ready. A task on any other node would then start with an
     empty volume.
     """
-    nodes = [find_data_node(view, home) for home in volume.homes]
+    nodes = [find_data_node(view, primary) for primary in volume.homes]
     return bool(nodes) and all(node is None or node.status.state is not NodeState.READY for node in nodes)
 
 
 def find_volume_nodes(view: StoreView, volume: LocalVolume, claimed_nodes: Collection[NodeId] = ()) -> DataNodes:
     """Return the nodes that have the volume's data, and those where a task is about to create it."""
     stored = view.volumes.get_by_name(volume.name)
-    found: DataNodes = {}
-    for home in () if stored is None else find_usable_primaries(view, stored):
-        node = find_data_node(view, home)
-        found[home.node_id if node is None else node.id] = home.hostname or home.node_id
+    nodes: DataNodes = {}
+    for primary in () if stored is None else find_usable_primaries(view, stored):
+        node = find_data_node(view, primary)
+        nodes[primary.node_id if node is None else node.id] = primary.hostname or primary.node_id
     if stored is not None and _has_generation(stored) and (volume.is_external or not may_add_primary(view, stored)):
         # If no primary may be added, a task elsewhere is about to be stopped. If one may, an external mount must not
         # wait there for an owner that may never start.
-        return found
+        return nodes
     tasks = _find_owner_tasks(view, volume)
     consumers = [task for task in tasks if is_task_active(view, task)]
     if stored is None and not consumers:
         consumers = _find_last_writers(tasks)
     for id in [*(task.node_id for task in consumers), *(() if volume.is_external else claimed_nodes)]:
-        found.setdefault(id, format_node_name(view, id))
-    return found
+        nodes.setdefault(id, format_node_name(view, id))
+    return nodes
 
 
 def _has_generation(volume: Volume) -> bool:
-    return any(home.generation is not None for home in volume.homes)
+    return any(primary.generation is not None for primary in volume.homes)
 
 
 def _exclude_nodes_with_stale_data(view: StoreView, volume: Volume | None) -> VolumeAffinity | None:
@@ -230,7 +232,7 @@ def _exclude_nodes_with_stale_data(view: StoreView, volume: Volume | None) -> Vo
     """
     if volume is None:
         return None
-    nodes = [find_data_node(view, one) for one in volume.copies.lost if not one.is_set_aside]
+    nodes = [find_data_node(view, lost) for lost in volume.copies.lost if not lost.is_set_aside]
     excluded = {node.id for node in nodes if node is not None}
     if not excluded:
         return None
@@ -258,7 +260,11 @@ def _find_owner_tasks(view: StoreView, volume: LocalVolume) -> list[Task]:
             task for id in view.volumes.list_consumer_services(volume.source) for task in view.tasks_of_service(id)
         )
     consumers = view.volumes.get_consumers(volume.source)
-    revisions = {(it.service_id, it.number) for it in consumers if volume.source in find_owned_volumes(it.spec)}
+    revisions = {
+        (revision.service_id, revision.number)
+        for revision in consumers
+        if volume.source in find_owned_volumes(revision.spec)
+    }
     return [task for task in tasks if task.node_id and (task.service_id, task.revision) in revisions]
 
 
@@ -281,38 +287,42 @@ def record_writers(view: StoreView, volume: LocalVolume, stored_volume: Volume |
     used = list(dict.fromkeys(task.node_id for task in writers))
     if not used:
         return stored_volume
-    found = (
+    updated = (
         evolve(stored_volume, is_unlisted=False) if stored_volume is not None else Volume(volume.name, created_at=now)
     )
     for id in used:
-        directory = find_directory(found, id)
+        directory = find_directory(updated, id)
         is_marked = directory is not None and directory.marker.generation is not None
-        if id not in found.nodes and not is_marked and (not _has_generation(found) or may_add_primary(view, found)):
-            home = VolumePrimary(id, format_node_name(view, id), is_extra=may_add_primary(view, found))
-            found = evolve(found, homes=(*found.homes, home), removed_id="")
-    return _drop_unused_primaries(view, found, used) if found.homes else stored_volume
+        if (
+            id not in updated.nodes
+            and not is_marked
+            and (not _has_generation(updated) or may_add_primary(view, updated))
+        ):
+            primary = VolumePrimary(id, format_node_name(view, id), is_extra=may_add_primary(view, updated))
+            updated = evolve(updated, homes=(*updated.homes, primary), removed_id="")
+    return _drop_unused_primaries(view, updated, used) if updated.homes else stored_volume
 
 
 def _drop_unused_primaries(view: StoreView, volume: Volume, used_node_ids: Collection[NodeId]) -> Volume:
     """Remove the volume's unused primaries once all of the service's replicas are running on the remaining primaries.
     The primary with the original data is kept if only extra primaries are in use.
     """
-    in_use = [home for home in find_usable_primaries(view, volume) if home.node_id in used_node_ids]
+    in_use = [primary for primary in find_usable_primaries(view, volume) if primary.node_id in used_node_ids]
     if len(in_use) < count_desired_primaries(view, volume.name) or volume.move is not None:
         return volume
-    has_original = any(not home.is_extra for home in in_use)
+    has_original = any(not primary.is_extra for primary in in_use)
     # A task that is still starting has already been admitted to its primary, which must therefore stay.
     busy = {task.node_id for task in find_active_consumers(view, volume.name)}
-    homes = [
-        home
-        for home in volume.homes
-        if home in in_use
-        or (home.node_id in busy and home in find_usable_primaries(view, volume))
-        or not (home.is_extra or has_original or home.is_given_up)
+    primaries = [
+        primary
+        for primary in volume.homes
+        if primary in in_use
+        or (primary.node_id in busy and primary in find_usable_primaries(view, volume))
+        or not (primary.is_extra or has_original or primary.is_given_up)
     ]
-    if all(home.is_extra for home in homes):
-        homes[0] = evolve(homes[0], is_extra=False)
-    return evolve(volume, homes=tuple(homes))
+    if all(primary.is_extra for primary in primaries):
+        primaries[0] = evolve(primaries[0], is_extra=False)
+    return evolve(volume, homes=tuple(primaries))
 
 
 def drop_extra_primaries(view: StoreView, volume: Volume) -> Volume:
@@ -323,7 +333,9 @@ def drop_extra_primaries(view: StoreView, volume: Volume) -> Volume:
     if usable == volume.homes or not find_desired_consumers(view, volume.name):
         return volume
     busy = {task.node_id for task in find_active_consumers(view, volume.name)}
-    return evolve(volume, homes=tuple([home for home in volume.homes if home in usable or home.node_id in busy]))
+    return evolve(
+        volume, homes=tuple([primary for primary in volume.homes if primary in usable or primary.node_id in busy])
+    )
 
 
 def stop_misplaced_tasks(view: StoreView, volume: Volume) -> list[Advance]:
@@ -333,8 +345,8 @@ def stop_misplaced_tasks(view: StoreView, volume: Volume) -> list[Advance]:
     if not _has_generation(volume):
         return []
     usable = find_usable_primaries(view, volume)
-    nodes = {node.id for home in usable if (node := find_data_node(view, home)) is not None}
-    where = format_list([home.hostname for home in usable if home.hostname]) or "another node"
+    nodes = {node.id for primary in usable if (node := find_data_node(view, primary)) is not None}
+    where = format_list([primary.hostname for primary in usable if primary.hostname]) or "another node"
     reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {volume.name} is on {where}")
     misplaced = [
         task for task in find_unfinished_consumers(view, volume.name) if task.is_live and task.node_id not in nodes

@@ -81,13 +81,13 @@ class VolumesPlanner:
         nodes = {key.removeprefix(NODE_KEY_PREFIX) for key in keys if key.startswith(NODE_KEY_PREFIX)}
         affected = [volume for volume in view.volumes.all() if _depends_on_nodes(view, volume, nodes)] if nodes else []
         again = tuple([VOLUME_KEY_PREFIX + volume.name for volume in affected])
-        found = _find_volumes(view, keys, memory.aside)
-        if found and not memory.is_known:
+        volumes = _find_volumes(view, keys, memory.aside)
+        if volumes and not memory.is_known:
             memory = VolumesMemory(memory.aside, do_managers_support_version(view, VOLUME_AFFINITY_VERSION))
-        if found and not memory.is_known:
+        if volumes and not memory.is_known:
             return Plan(memory, wake=dict.fromkeys(keys, Instant(now + UPGRADE_CHECK_INTERVAL_S)))
         groups: list[Transaction] = []
-        for name, mounts in found.items():
+        for name, mounts in volumes.items():
             with working_on(mounts[0].service_id if mounts else name):
                 groups += filter(None, [_plan_volume(view, name, mounts, now, ids)])
         return Plan(memory, tuple(groups), again=again)
@@ -98,7 +98,7 @@ def _depends_on_nodes(view: StoreView, volume: Volume, nodes: Collection[str]) -
     if volume.verification is not None or any(view.node(id) is None for id in volume.nodes):
         return True  # the volume is waiting for any node that may have its data
     holders = (volume.homes, volume.directories, volume.copies.kept, volume.copies.lost)
-    return any(one.node_id in nodes for entries in holders for one in entries)
+    return any(entry.node_id in nodes for entries in holders for entry in entries)
 
 
 def _plan_volume(
@@ -116,10 +116,10 @@ def _plan_volume(
 
 def _find_volumes(view: StoreView, keys: Iterable[str], quarantined: Collection[str]) -> dict[str, list[LocalVolume]]:
     """Return the names of the volumes that the keys refer to, each with the mounts through which it was found."""
-    found: defaultdict[str, list[LocalVolume]] = defaultdict(list)
+    mounts_by_name: defaultdict[str, list[LocalVolume]] = defaultdict(list)
     for key in keys:
         if key.startswith(VOLUME_KEY_PREFIX):
-            found.setdefault(key.removeprefix(VOLUME_KEY_PREFIX), [])
+            mounts_by_name.setdefault(key.removeprefix(VOLUME_KEY_PREFIX), [])
             continue
         task, service = view.task(TaskId(key)), view.service(ServiceId(key.removeprefix(SERVICE_KEY_PREFIX)))
         if task is not None:
@@ -131,8 +131,8 @@ def _find_volumes(view: StoreView, keys: Iterable[str], quarantined: Collection[
         if spec is not None and id not in quarantined and find_local_volumes(spec):
             with working_on(id):
                 for volume in list_slot_volumes(spec, id, slot):
-                    found[volume.name].append(volume)
-    return {name: mounts for name, mounts in found.items() if name not in quarantined}
+                    mounts_by_name[volume.name].append(volume)
+    return {name: mounts for name, mounts in mounts_by_name.items() if name not in quarantined}
 
 
 def _is_relevant_change(before: Task | None, after: Task) -> bool:

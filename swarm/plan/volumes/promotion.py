@@ -28,25 +28,34 @@ def derive_promoted_generation(
     The new generation supersedes the generations of the primaries in `replaced_primaries`. `snapshot` is the snapshot ID if the
     chosen directory is a replica, and an empty string otherwise.
     """
-    own = None if chosen_directory is None else chosen_directory.marker.generation
-    parents = [*filter(None, [own]), *(home.generation for home in replaced_primaries if home.generation is not None)]
+    chosen_generation = None if chosen_directory is None else chosen_directory.marker.generation
+    parents = [
+        *filter(None, [chosen_generation]),
+        *(primary.generation for primary in replaced_primaries if primary.generation is not None),
+    ]
     volume_ids = {parent.volume_id for parent in parents}
-    parents += find_newest_generations(one for one in list_reported_generations(volume) if one.volume_id in volume_ids)
+    parents += find_newest_generations(
+        reported for reported in list_reported_generations(volume) if reported.volume_id in volume_ids
+    )
     includes = [snapshot, *_find_older_snapshots(volume, snapshot)] if snapshot else []
-    if chosen_directory is not None and own is not None:
+    if chosen_directory is not None and chosen_generation is not None:
         # Only the directory in which a generation was written has all of it. Incoming or quarantined data may be an
         # earlier state.
         is_complete = chosen_directory.is_mounted_path and chosen_directory.marker.role in (
             DirectoryRole.PRIMARY,
             DirectoryRole.SUPERSEDED,
         )
-        includes += [own.token, *own.includes] if is_complete and not snapshot else own.includes
+        includes += (
+            [chosen_generation.token, *chosen_generation.includes]
+            if is_complete and not snapshot
+            else chosen_generation.includes
+        )
     return derive_generation(token, parents, includes)
 
 
 def _find_older_snapshots(volume: Volume, snapshot: str) -> list[str]:
-    known = [copy.moment for copy in volume.copies.kept]  # newest first
-    return known[known.index(snapshot) + 1 :] if snapshot in known else []
+    snapshots = [copy.moment for copy in volume.copies.kept]  # newest first
+    return snapshots[snapshots.index(snapshot) + 1 :] if snapshot in snapshots else []
 
 
 def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> Volume:
@@ -54,18 +63,18 @@ def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> V
     are dropped.
     """
     copies, generation = volume.copies, primaries[0].generation
-    nodes = {home.node_id for home in primaries}
-    kept = [
-        one
-        for one in copies.kept
-        if one.node_id not in nodes and _is_snapshot_in_history(volume, generation, one.moment)
+    nodes = {primary.node_id for primary in primaries}
+    replicas = [
+        replica
+        for replica in copies.kept
+        if replica.node_id not in nodes and _is_snapshot_in_history(volume, generation, replica.moment)
     ]
-    lost = [one for one in copies.lost if one.is_set_aside or one.node_id not in nodes]
+    lost = [entry for entry in copies.lost if entry.is_set_aside or entry.node_id not in nodes]
     return evolve(
         volume,
         homes=primaries,
         move=None,
-        copies=evolve(copies, kept=tuple(kept), round=None, recovery=None, lost=tuple(lost), failure=None),
+        copies=evolve(copies, kept=tuple(replicas), round=None, recovery=None, lost=tuple(lost), failure=None),
         verification=None,
         move_failure=None,
         deletions=(),
@@ -80,5 +89,5 @@ def _is_snapshot_in_history(volume: Volume, generation: Generation | None, snaps
     """
     if generation is None:
         return True
-    sources = (one.marker.generation for one in volume.directories if one.marker.snapshot == snapshot)
+    sources = (directory.marker.generation for directory in volume.directories if directory.marker.snapshot == snapshot)
     return generation.has_all_writes_of(next(sources, None), snapshot)

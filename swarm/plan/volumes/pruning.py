@@ -16,7 +16,11 @@ def find_prune_obstacle(view: StoreView, volume: Volume) -> str:
     """
     if problem := find_volume_problem(view, volume):
         return problem.text
-    if volume.move is not None or volume.copies.recovery is not None or any(home.promotion for home in volume.homes):
+    if (
+        volume.move is not None
+        or volume.copies.recovery is not None
+        or any(primary.promotion for primary in volume.homes)
+    ):
         return "the volume's data is being moved or replaced"
     if not volume.homes or any(is_node_lost(view.node(id)) for id in volume.nodes):
         return "the volume's primary node is not available"
@@ -27,8 +31,12 @@ def find_obsolete_directories(volume: Volume) -> list[VolumeDirectory]:
     """Return the directories that `swarm volume prune` deletes by default. A directory qualifies if the primary already
     contains its data and the directory is no longer needed.
     """
-    included = [one for one in volume.directories if classify_directory(volume, one) is DirectoryRelation.INCLUDED]
-    return [one for one in included if not find_reason_to_keep(volume, one)]
+    included = [
+        directory
+        for directory in volume.directories
+        if classify_directory(volume, directory) is DirectoryRelation.INCLUDED
+    ]
+    return [directory for directory in included if not find_reason_to_keep(volume, directory)]
 
 
 def find_reason_to_keep(volume: Volume, directory: VolumeDirectory) -> str:
@@ -37,12 +45,12 @@ def find_reason_to_keep(volume: Volume, directory: VolumeDirectory) -> str:
         return "is the primary directory"
     if directory.marker.role is DirectoryRole.OPAQUE:
         return "is not managed by its node; use `docker volume rm` there"
-    if any(is_primary_of(directory, home.generation) for home in volume.homes):
+    if any(is_primary_of(directory, primary.generation) for primary in volume.homes):
         return "has the primary directory's generation, and may be the same disk"
     copies = volume.copies
     holders = {copy.node_id for copy in copies.kept} | ({copies.round.target} if copies.round else set())
     is_replica = directory.marker.role is DirectoryRole.REPLICA or directory.marker.snapshot in [
-        it.moment for it in copies.kept
+        replica.moment for replica in copies.kept
     ]
     if is_replica and not directory.set_aside_as and directory.node_id in holders:
         return f"is a current replica; run `swarm volume update {volume.name} --copies 0` to release it"

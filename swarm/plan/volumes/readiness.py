@@ -47,7 +47,7 @@ def find_volume_problem(
         return _describe_conflict(view, volume, conflicts)
     if problem := check_restore_verification(view, volume):
         return problem
-    problems = (_check_primary(view, volume, home) for home in ([only_on] if only_on else volume.homes))
+    problems = (_check_primary(view, volume, primary) for primary in ([only_on] if only_on else volume.homes))
     return next(filter(None, problems), None)
 
 
@@ -77,13 +77,15 @@ def check_restore_verification(view: StoreView, volume: Volume) -> VolumeProblem
     if volume.verification is None:
         return None
     awaited = volume.verification.awaited
-    unreadable = [one.node_id for one in volume.directories if one.marker.role is DirectoryRole.UNREADABLE]
+    unreadable = [
+        directory.node_id for directory in volume.directories if directory.marker.role is DirectoryRole.UNREADABLE
+    ]
     unknown = [*unreadable, *(node.id for node in find_unreported_nodes(view))]
-    names = sorted({*(one.hostname for one in awaited), *(format_node_name(view, id) for id in unknown)})
+    names = sorted({*(entry.hostname for entry in awaited), *(format_node_name(view, id) for id in unknown)})
     if not names:
         return None
     text = f"volume {volume.name} may have changed since the restored backup: waiting for a report from {format_list(names)}"
-    nodes = [view.node(one.node_id) for one in awaited]
+    nodes = [view.node(entry.node_id) for entry in awaited]
     if unreadable:
         return VolumeProblem(
             text, f"repair the directories that are listed as unreadable; or {format_promotion_advice(volume.name)}"
@@ -95,11 +97,11 @@ def check_restore_verification(view: StoreView, volume: Volume) -> VolumeProblem
 
 def _describe_conflict(view: StoreView, volume: Volume, conflicts: list[VolumeDirectory]) -> VolumeProblem:
     sides = [
-        _describe_conflict_side(home.hostname, find_directory(volume, home.node_id))
-        for home in volume.homes
-        if home.node_id
+        _describe_conflict_side(primary.hostname, find_directory(volume, primary.node_id))
+        for primary in volume.homes
+        if primary.node_id
     ]
-    sides += [_describe_conflict_side(format_node_name(view, one.node_id), one) for one in conflicts]
+    sides += [_describe_conflict_side(format_node_name(view, directory.node_id), directory) for directory in conflicts]
     text = f"volume {volume.name} has diverged data on {' and '.join(sides)}"
     return VolumeProblem(text, format_promotion_advice(volume.name), is_conflict=True)
 

@@ -59,7 +59,11 @@ def apply_directory_report(
     reported: defaultdict[str, list[VolumeDirectory]] = defaultdict(list)
     for directory in directories:
         reported[directory.volume].append(directory)
-    before = {it.name for it in view.volumes.all() if any(one.node_id == node.id for one in it.directories)}
+    before = {
+        volume.name
+        for volume in view.volumes.all()
+        if any(directory.node_id == node.id for directory in volume.directories)
+    }
     # The first report takes effect only once it is stored, so reconciling that one is left to the planner.
     is_first = node.volume_report is not VolumeReportState.RECEIVED
     changes: list[Change] = [Update(evolve(node, volume_report=VolumeReportState.RECEIVED))] if is_first else []
@@ -90,13 +94,15 @@ def replace_directories(volume: Volume, node_id: NodeId, reported_directories: I
         if old is not None and old.marker == directory.marker and not directory.written_at:
             directory = evolve(directory, size_bytes=old.size_bytes, written_at=old.written_at)
         fresh[directory.location] = evolve(directory, node_id=node_id)
-    merged = [*(one for one in volume.directories if one.node_id != node_id), *fresh.values()]
-    return evolve(volume, directories=tuple(sorted(merged, key=lambda one: (one.node_id, one.location))))
+    merged = [*(directory for directory in volume.directories if directory.node_id != node_id), *fresh.values()]
+    return evolve(
+        volume, directories=tuple(sorted(merged, key=lambda directory: (directory.node_id, directory.location)))
+    )
 
 
 def reconcile_volume(view: StoreView, volume: Volume, now: Instant, ids: IdGenerator) -> Volume:
     """Return the volume updated to match its reported directories."""
-    volume = evolve(volume, directories=tuple([one for one in volume.directories if view.node(one.node_id)]))
+    volume = evolve(volume, directories=tuple([entry for entry in volume.directories if view.node(entry.node_id)]))
     if not volume.homes:
         volume = _discover_primary(view, volume)
     if volume.is_unlisted:
@@ -106,7 +112,9 @@ def reconcile_volume(view: StoreView, volume: Volume, now: Instant, ids: IdGener
         volume = _continue_verification(view, volume, ids)
     volume = _confirm_replicas(view, volume)
     volume = _track_lost_data(view, volume, now)
-    pending = [one for one in volume.deletions if _is_directory_present(volume, one.node_id, one.location, one.token)]
+    pending = [
+        entry for entry in volume.deletions if _is_directory_present(volume, entry.node_id, entry.location, entry.token)
+    ]
     return evolve(volume, deletions=tuple(pending))
 
 
@@ -123,19 +131,19 @@ def _discover_primary(view: StoreView, volume: Volume) -> Volume:
     if not services:
         return volume
     primaries = [
-        one
+        directory
         for generation in find_newest_generations(list_reported_generations(volume))
-        for one in volume.directories
-        if is_primary_of(one, generation)
+        for directory in volume.directories
+        if is_primary_of(directory, generation)
     ]
     if not volume.removed_id:
         # The data was created after a backup, or comes from another cluster. Tasks wait for it even if only traces are left.
         newest = find_newest_generations(list_reported_generations(volume))
         if not newest:
             return volume
-        home = _build_primary(view, primaries[0]) if primaries else VolumePrimary(NO_NODE, generation=newest[0])
+        primary = _build_primary(view, primaries[0]) if primaries else VolumePrimary(NO_NODE, generation=newest[0])
         # The nodes that have reported so far need not have the newest data, so treat the volume like a restored one.
-        return evolve(volume, homes=(home,), is_unlisted=False, verification=RestoreVerification())
+        return evolve(volume, homes=(primary,), is_unlisted=False, verification=RestoreVerification())
     # `swarm volume rm` permits an empty start, so the old data is used only if that does not keep the service waiting.
     for directory in primaries:
         node, generation = view.node(directory.node_id), directory.marker.generation
@@ -158,19 +166,19 @@ def _build_primary(view: StoreView, directory: VolumeDirectory) -> VolumePrimary
 
 
 def _reconcile_primaries(view: StoreView, volume: Volume, ids: IdGenerator) -> Volume:
-    homes: dict[NodeId, VolumePrimary] = {}
+    primaries: dict[NodeId, VolumePrimary] = {}
     is_outdated = False
     for before in volume.homes:
-        home = (
+        primary = (
             _adopt_primary(view, volume, before, ids)
             if before.generation is None
             else _confirm_promotion(volume, before)
         )
-        followed = _advance_to_newest_generation(volume, home)
-        is_outdated |= followed != home
-        home = _locate_primary(view, volume, followed)
-        homes.setdefault(home.node_id, home)
-    volume = evolve(volume, homes=tuple(homes.values()))
+        followed = _advance_to_newest_generation(volume, primary)
+        is_outdated |= followed != primary
+        primary = _locate_primary(view, volume, followed)
+        primaries.setdefault(primary.node_id, primary)
+    volume = evolve(volume, homes=tuple(primaries.values()))
     if not is_outdated:
         return volume
     # Any operation in progress was meant for data that has since been replaced.
@@ -235,7 +243,9 @@ def _advance_to_newest_generation(volume: Volume, primary: VolumePrimary) -> Vol
     current = primary.generation
     if current is None:
         return primary
-    newer = find_newest_generations(one for one in list_reported_generations(volume) if one.descends_from(current))
+    newer = find_newest_generations(
+        other for other in list_reported_generations(volume) if other.descends_from(current)
+    )
     generation, promotion = (newer[0], None) if newer else (current, primary.promotion)
     # A superseded source proves that its successor exists, unless the store is about to commit that very move.
     moving = volume.move.successor if volume.move is not None and volume.move.is_whole else ""
@@ -290,28 +300,28 @@ def _continue_verification(view: StoreView, volume: Volume, ids: IdGenerator) ->
     nodes, and start a new generation once all nodes have reported.
     """
     assert volume.verification is not None, "the volume must be under verification after a restore"
-    awaited = tuple([one for one in volume.verification.awaited if _is_node_still_awaited(view, volume, one)])
+    awaited = tuple([node for node in volume.verification.awaited if _is_node_still_awaited(view, volume, node)])
     volume = evolve(volume, verification=RestoreVerification(awaited))
     # A primary node that has left, or runs an earlier release, may still report later. Until then the store stays suspect.
     if find_volume_problem(view, volume) is not None or not all(
         has_reported_directories(view.node(id)) for id in volume.nodes
     ):
         return volume
-    home, directory = volume.homes[0], find_directory(volume, volume.homes[0].node_id)
+    primary, directory = volume.homes[0], find_directory(volume, volume.homes[0].node_id)
     is_opaque = directory is not None and directory.marker.role is DirectoryRole.OPAQUE
-    if len(volume.homes) > 1 or home.generation is None or is_opaque:
+    if len(volume.homes) > 1 or primary.generation is None or is_opaque:
         return evolve(volume, verification=None)
     # Without a new generation, a descendant that turns up later would win over everything that is written from now on.
-    promotion = home.promotion or VolumePromotion(PromotionSource.DIRECTORY, token=home.generation.token)
-    home = evolve(home, generation=continue_generation(home.generation, ids.new()), promotion=promotion)
-    return evolve(volume, homes=(home,), verification=None)
+    promotion = primary.promotion or VolumePromotion(PromotionSource.DIRECTORY, token=primary.generation.token)
+    primary = evolve(primary, generation=continue_generation(primary.generation, ids.new()), promotion=promotion)
+    return evolve(volume, homes=(primary,), verification=None)
 
 
 def _is_node_still_awaited(view: StoreView, volume: Volume, awaited_node: AwaitedNode) -> bool:
     if not awaited_node.is_former_manager:
         node = view.node(awaited_node.node_id)
         return node is not None and node.volume_report is VolumeReportState.AWAITED and not is_fenced(node)
-    if awaited_node.was_primary and all(view.node(home.node_id) is not None for home in volume.homes):
+    if awaited_node.was_primary and all(view.node(primary.node_id) is not None for primary in volume.homes):
         return False  # its data was recognized on another node
     # The hostname only ends the wait. The host's markers still determine which data it holds.
     return not any(
@@ -326,13 +336,13 @@ def _confirm_replicas(view: StoreView, volume: Volume) -> Volume:
     copies = volume.copies
     if copies.recovery is not None:
         return volume
-    kept = [one for one in copies.kept if _is_replica_confirmed(view, volume, one)]
+    replicas = [replica for replica in copies.kept if _is_replica_confirmed(view, volume, replica)]
     missing = merge_replication_rules(find_volume_group(view, volume)).count - sum(
-        view.node(one.node_id) is not None for one in kept
+        view.node(replica.node_id) is not None for replica in replicas
     )
     if missing > 0:
-        kept = _add_reported_replicas(view, volume, kept, missing)
-    return evolve(volume, copies=evolve(copies, kept=tuple(kept)))
+        replicas = _add_reported_replicas(view, volume, replicas, missing)
+    return evolve(volume, copies=evolve(copies, kept=tuple(replicas)))
 
 
 def _is_replica_confirmed(view: StoreView, volume: Volume, replica: VolumeReplica) -> bool:
@@ -352,36 +362,36 @@ def _add_reported_replicas(
     """Return `replicas` plus up to `missing_count` replicas that nodes report but the store does not list. This is
     needed after a restore, or after a node that holds a replica has rejoined.
     """
-    taken: set[NodeId] = {*volume.nodes, *(one.node_id for one in replicas)}
+    excluded: set[NodeId] = {*volume.nodes, *(replica.node_id for replica in replicas)}
     if volume.copies.round is not None:
-        taken.add(volume.copies.round.target)  # it reports the replica together with those of the other volumes
-    found: dict[NodeId, VolumeReplica] = {}
-    for directory in sorted(volume.directories, key=lambda one: -one.marker.snapshot_at):
+        excluded.add(volume.copies.round.target)  # it reports the replica together with those of the other volumes
+    discovered: dict[NodeId, VolumeReplica] = {}
+    for directory in sorted(volume.directories, key=lambda directory: -directory.marker.snapshot_at):
         marker, node = directory.marker, directory.node_id
         is_replica = marker.role is DirectoryRole.REPLICA and marker.generation is not None
-        if is_replica and node not in taken and classify_directory(volume, directory) is DirectoryRelation.INCLUDED:
-            found.setdefault(
+        if is_replica and node not in excluded and classify_directory(volume, directory) is DirectoryRelation.INCLUDED:
+            discovered.setdefault(
                 node, VolumeReplica(node, format_node_name(view, node), marker.snapshot, marker.snapshot_at)
             )
-    if not found:
+    if not discovered:
         return list(replicas)
-    present = [one for one in replicas if view.node(one.node_id) is not None]
-    return sorted([*present, *list(found.values())[:missing_count]], key=lambda one: -one.at)
+    in_cluster = [replica for replica in replicas if view.node(replica.node_id) is not None]
+    return sorted([*in_cluster, *list(discovered.values())[:missing_count]], key=lambda replica: -replica.at)
 
 
 def _track_lost_data(view: StoreView, volume: Volume, now: Instant) -> Volume:
     """Schedule former primaries for quarantine, and drop the records of quarantined data that was deleted."""
-    lost = [one for one in volume.copies.lost if _is_lost_data_relevant(view, volume, one)]
+    lost = [entry for entry in volume.copies.lost if _is_lost_data_relevant(view, volume, entry)]
     is_settled = check_restore_verification(view, volume) is None and all(
-        home.node_id and not home.promotion for home in volume.homes
+        primary.node_id and not primary.promotion for primary in volume.homes
     )
     for directory in _find_former_primaries(volume) if is_settled else ():
         node, token = directory.node_id, directory.token
         if not has_reported_directories(view.node(node)):
             continue  # a downgraded node cannot report the quarantine, so the request would repeat forever
-        if not any((one.node_id, one.token, one.is_set_aside) == (node, token, False) for one in lost):
+        if not any((entry.node_id, entry.token, entry.is_set_aside) == (node, token, False) for entry in lost):
             # A host that has rejoined replaces the entry of its former node.
-            lost = [one for one in lost if one.is_set_aside or one.token != token or view.node(one.node_id)]
+            lost = [entry for entry in lost if entry.is_set_aside or entry.token != token or view.node(entry.node_id)]
             lost.append(
                 LostVolumeData(node, format_node_name(view, node), make_lost_volume_name(volume.name, now), token=token)
             )
@@ -394,16 +404,16 @@ def _is_lost_data_relevant(view: StoreView, volume: Volume, lost_data: LostVolum
             not has_reported_directories(view.node(lost_data.node_id))
             or find_directory(volume, lost_data.node_id, lost_data.name) is not None
         )
-    return all(home.node_id != lost_data.node_id for home in volume.homes)
+    return all(primary.node_id != lost_data.node_id for primary in volume.homes)
 
 
 def _find_former_primaries(volume: Volume) -> Collection[VolumeDirectory]:
-    current = [home.generation for home in volume.homes if home.generation is not None]
+    current = [primary.generation for primary in volume.homes if primary.generation is not None]
     return [
-        one
-        for one in volume.directories
-        if one.marker.role is DirectoryRole.PRIMARY
-        and one.node_id not in volume.nodes
-        and (generation := one.marker.generation) is not None
+        directory
+        for directory in volume.directories
+        if directory.marker.role is DirectoryRole.PRIMARY
+        and directory.node_id not in volume.nodes
+        and (generation := directory.marker.generation) is not None
         and any(other.descends_from(generation) for other in current)
     ]

@@ -49,7 +49,7 @@ def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: s
     """Return the next replication step for a group of colocated volumes. `transfer_token` is used if the step starts a
     new round.
     """
-    rule, source, trouble = (
+    rule, source, obstacle = (
         merge_replication_rules(group),
         _find_source_node(group),
         _find_replication_obstacle(view, group),
@@ -58,28 +58,28 @@ def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: s
     if any(volume.copies.round is not None for volume in group):
         if (
             rule.count
-            and not trouble
+            and not obstacle
             and all(_can_round_continue(view, volume.copies.round, source) for volume in group)
         ):
             return ReplicationStep()
         return ReplicationStep(_set_replication_round(group, None))
-    if not rule.count or trouble:
-        return ReplicationStep(trouble=trouble if rule.count else "")
+    if not rule.count or obstacle:
+        return ReplicationStep(trouble=obstacle if rule.count else "")
     if any(volume.homes[0].promotion is not None for volume in group):
         return ReplicationStep()  # the source is not marked yet
     failures = [volume.copies.failure for volume in group if volume.copies.failure is not None]
-    if failures and now < (retry_at := Instant(max(one.at for one in failures) + rule.every_s)):
+    if failures and now < (retry_at := Instant(max(failure.at for failure in failures) + rule.every_s)):
         return ReplicationStep(at=retry_at, trouble=failures[0].error)
-    kept = [copy for copy in find_common_replicas(group) if copy.node_id != source]
-    usable = [copy for copy in kept if can_transfer_now(view.node(copy.node_id))]
+    replicas = [copy for copy in find_common_replicas(group) if copy.node_id != source]
+    usable = [copy for copy in replicas if can_transfer_now(view.node(copy.node_id))]
     # Replicas on unavailable nodes still count during a grace period, to avoid a full transfer after a short outage.
     grace_until = {
-        copy.node_id: Instant(copy.at + rule.every_s + REPLICA_NODE_GRACE_S) for copy in kept if copy not in usable
+        copy.node_id: Instant(copy.at + rule.every_s + REPLICA_NODE_GRACE_S) for copy in replicas if copy not in usable
     }
-    present = len(usable) + sum(until > now for until in grace_until.values())
+    available = len(usable) + sum(until > now for until in grace_until.values())
     # Too few replicas: create one on a new node.
-    if present < rule.count:
-        target = choose_replica_target(view, group, {source, *(copy.node_id for copy in kept)})
+    if available < rule.count:
+        target = choose_replica_target(view, group, {source, *(copy.node_id for copy in replicas)})
         if target:
             return ReplicationStep(
                 _set_replication_round(group, ReplicationRound(source, target, transfer_token, began_at=now))
@@ -92,7 +92,7 @@ def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: s
         return ReplicationStep(
             _set_replication_round(group, ReplicationRound(source, oldest.node_id, transfer_token, oldest.moment, now))
         )
-    if present:
+    if available:
         return ReplicationStep(at=min(until for until in grace_until.values() if until > now))
     return ReplicationStep(
         trouble="no other node can keep a copy: a node needs a Docker Engine and this version of swarm"
@@ -130,9 +130,9 @@ def apply_round_report(
     copy = VolumeReplica(target, format_node_name(view, target), transfer_token, Instant(now - age_s), paused_s)
     count, changes = max(1, merge_replication_rules(group).count), list[Update]()
     for volume in group:
-        kept = (copy, *(other for other in volume.copies.kept if other.node_id != target))
+        replicas = (copy, *(other for other in volume.copies.kept if other.node_id != target))
         changes.append(
-            Update(evolve(volume, copies=evolve(volume.copies, kept=kept[:count], round=None, failure=None)))
+            Update(evolve(volume, copies=evolve(volume.copies, kept=replicas[:count], round=None, failure=None)))
         )
     return tuple(changes)
 
@@ -145,7 +145,9 @@ def abort_replication_round(
     """
     group = [volume for volume in view.volumes.all() if _matches_round(volume.copies.round, transfer_token, target)]
     failure = ReplicationFailure(error, now)
-    return tuple([Update(evolve(one, copies=evolve(one.copies, round=None, failure=failure))) for one in group])
+    return tuple(
+        [Update(evolve(volume, copies=evolve(volume.copies, round=None, failure=failure))) for volume in group]
+    )
 
 
 def _matches_round(round: ReplicationRound | None, transfer_token: str, target: NodeId) -> bool:
@@ -156,8 +158,8 @@ def _find_source_node(group: Sequence[Volume]) -> NodeId:
     """Return the primary node that all of the volumes share, or `NO_NODE` unless they all have the same single primary
     node.
     """
-    homes = {tuple(home.node_id for home in volume.homes) for volume in group}
-    return next(iter(homes))[0] if len(homes) == 1 and len(next(iter(homes))) == 1 else NO_NODE
+    primary_nodes = {tuple(primary.node_id for primary in volume.homes) for volume in group}
+    return next(iter(primary_nodes))[0] if len(primary_nodes) == 1 and len(next(iter(primary_nodes))) == 1 else NO_NODE
 
 
 def _find_replication_obstacle(view: StoreView, group: Sequence[Volume]) -> str:
@@ -190,7 +192,9 @@ def find_common_replicas(group: Sequence[Volume]) -> list[VolumeReplica]:
     """Return the replicas that exist for all of the volumes, on the same node and from the same snapshot."""
     first, *others = group
     moments = [{(copy.node_id, copy.moment) for copy in volume.copies.kept} for volume in others]
-    return [copy for copy in first.copies.kept if all((copy.node_id, copy.moment) in each for each in moments)]
+    return [
+        copy for copy in first.copies.kept if all((copy.node_id, copy.moment) in snapshots for snapshots in moments)
+    ]
 
 
 def _set_replication_round(group: Iterable[Volume], round: ReplicationRound | None) -> Transaction:

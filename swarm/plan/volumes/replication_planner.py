@@ -76,12 +76,12 @@ class ReplicationPlanner:
                 continue
             with working_on(key):
                 group = find_volume_group(view, volume)
-                seen.update(it.name for it in group)
+                seen.update(member.name for member in group)
                 recovery = plan_failover(view, group, now, ids)
-                found = ReplicationStep(recovery) if recovery else plan_replication(view, group, ids.new(), now)
-            groups += filter(None, [found.changes])
-            if found.at is not None:
-                wake[key] = found.at
+                step = ReplicationStep(recovery) if recovery else plan_replication(view, group, ids.new(), now)
+            groups += filter(None, [step.changes])
+            if step.at is not None:
+                wake[key] = step.at
         return Plan(ReplicationMemory(frozenset(names), frozenset(lost), memory.aside), tuple(groups), wake)
 
 

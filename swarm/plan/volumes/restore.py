@@ -34,7 +34,7 @@ def require_verification(view: StoreView) -> Transaction:
 
 def _mark_unverified(view: StoreView, volume: Volume) -> Volume:
     # A quarantine request is issued again if a marker calls for it. Unmarked data may be the primary by now.
-    lost = tuple([one for one in volume.copies.lost if one.is_set_aside])
+    lost = tuple([entry for entry in volume.copies.lost if entry.is_set_aside])
     return evolve(
         volume,
         homes=tuple(map(_revoke_empty_start_permission, volume.homes)),
@@ -60,8 +60,8 @@ def _revoke_empty_start_permission(primary: VolumePrimary) -> VolumePrimary:
 
 def _find_nodes_holding_volume(view: StoreView, volume: Volume) -> Iterator[AwaitedNode]:
     copies = volume.copies
-    ids = [*volume.nodes, *(one.node_id for one in copies.kept)]
-    ids += [one.target for one in (volume.move, copies.round) if one is not None]
+    ids = [*volume.nodes, *(replica.node_id for replica in copies.kept)]
+    ids += [transfer.target for transfer in (volume.move, copies.round) if transfer is not None]
     for id in dict.fromkeys(ids):
         node = view.node(id)
         if node is not None and writes_markers(node):

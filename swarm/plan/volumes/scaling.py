@@ -28,7 +28,7 @@ def find_scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
         stored = view.volumes.get_by_name(volume.name)
         # A name that contains the slot number requests separate volumes on purpose.
         if stored is not None and 0 < len(stored.homes) < after and not volume.is_slot_scoped:
-            nodes = format_list([home.hostname or home.node_id for home in stored.homes])
+            nodes = format_list([primary.hostname or primary.node_id for primary in stored.homes])
             yield (
                 f"volume {volume.name} is on {nodes} and is not shared between nodes: "
                 f"a new replica of {spec.name} on another node starts with a separate, empty volume"

@@ -46,12 +46,12 @@ class MoveTargets:
 
     def reserve(self, volumes: Sequence[Volume], target: NodeId) -> None:
         """Reserve capacity on `target` for the tasks that will move there with these volumes."""
-        room = self._capacities.get(target)
+        capacity = self._capacities.get(target)
         for task in [task for volume in volumes for task in find_desired_consumers(self._view, volume.name)]:
             spec = self._view.spec_of(task)
-            if spec is not None and room is not None and task.node_id != target and task.id not in self._arriving:
+            if spec is not None and capacity is not None and task.node_id != target and task.id not in self._arriving:
                 demand = build_placement_demand(spec, self._view.networks)
-                room.claim(demand.need, demand.ports)
+                capacity.claim(demand.need, demand.ports)
                 self._arriving[task.id] = target, task.service_id
 
     def check(self, volumes: Sequence[Volume], target: NodeId) -> str:
@@ -73,8 +73,8 @@ class MoveTargets:
         return min(suitable, key=lambda id: (id in failed, self._capacities[id].active), default=None)
 
     def _check_target_for_services(self, services: Sequence[Service], target: NodeId) -> str:
-        view, room = self._view, self._capacities.get(target)
-        if room is None:
+        view, capacity = self._view, self._capacities.get(target)
+        if capacity is None:
             return (
                 f"node {format_node_name(view, target)} cannot move volumes: the node is down, runs an older release, or "
                 "has no Docker Engine"
@@ -83,9 +83,9 @@ class MoveTargets:
         for service in services:
             demand = build_placement_demand(service.spec, view.networks)
             replicas = view.get_node_usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
-            if failed := list_failed_filters(demand, room, replicas):
-                why = "; ".join(describe_filter_failure(name, demand, room, replicas) for name in failed)
-                return f"service {service.spec.name} cannot run on {format_node_name(view, target)}: {why}"
+            if failed := list_failed_filters(demand, capacity, replicas):
+                reason = "; ".join(describe_filter_failure(name, demand, capacity, replicas) for name in failed)
+                return f"service {service.spec.name} cannot run on {format_node_name(view, target)}: {reason}"
         return ""
 
 
@@ -108,9 +108,9 @@ def choose_replica_target(view: StoreView, group: Sequence[Volume], excluded_nod
         if node.id in excluded_node_ids or not can_transfer_now(node) or node.spec.availability is Availability.DRAIN:
             continue
         usage = view.get_node_usage(node.id)
-        room = NodeCapacity(order, node, usage)
+        capacity = NodeCapacity(order, node, usage)
         failed = sum(
-            len(list_failed_filters(demand, room, usage.active_by_service.get(id, 0))) for id, demand in demands
+            len(list_failed_filters(demand, capacity, usage.active_by_service.get(id, 0))) for id, demand in demands
         )
         ranks[node.id] = failed, usage.active_tasks
     return min(ranks, key=ranks.__getitem__, default=NO_NODE)

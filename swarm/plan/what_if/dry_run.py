@@ -120,16 +120,16 @@ class DryRun:
         """Return the transactions that the planners would propose now. Nothing is committed, as if all of them were
         rejected.
         """
-        found: list[Transaction] = []
+        proposals: list[Transaction] = []
         for seat in self._seats:
             self._queue_due_wakeups(seat)
             for _ in range(PROPOSAL_CALLS_MAX):
                 if not seat.keys:
                     break
                 plan = self._plan_next_keys(seat)[1]
-                found += plan.groups
+                proposals += plan.groups
                 seat.keys.update(dict.fromkeys(plan.again))
-        return found
+        return proposals
 
     def _queue_due_wakeups(self, planner_state: _PlannerState) -> None:
         for key in [key for key, instant in planner_state.wake.items() if instant <= self.now]:

@@ -75,19 +75,19 @@ def predict_scenario(
     """Predict the effects of a scenario on a dump of the store. The simulation runs on its own copy of the state."""
     store = yield from build_store_copy(objects, version)
     managers = [node for node in store.nodes() if node.manager is not None]
-    left = [node for node in managers if node.status.state is NodeState.READY and node.id not in scenario.lost]
-    found = WhatIfResult(managers=len(managers), managers_left=len(left))
+    survivors = [node for node in managers if node.status.state is NodeState.READY and node.id not in scenario.lost]
+    result = WhatIfResult(managers=len(managers), managers_left=len(survivors))
     before = [task for id in sorted(scenario.lost | scenario.drained) for task in _iter_active_tasks(store, id)]
     waiting = [task for task in store.pending_tasks() if task.is_live] if scenario.added else []
     running = {id: _list_running_tasks(store, id) for id in dict.fromkeys(task.service_id for task in before)}
-    if not found.has_quorum:
+    if not result.has_quorum:
         lost = [
             PredictedTask(
                 format_task_name(store, task), format_node_name(store, task.node_id), "", text=NO_QUORUM_MESSAGE
             )
             for task in before
         ]
-        return evolve(found, tasks=_sort_outcomes(lost), outages=tuple(_find_outages(store, running, scenario, now)))
+        return evolve(result, tasks=_sort_outcomes(lost), outages=tuple(_find_outages(store, running, scenario, now)))
     order = StartOrderPlanner(is_new_leader=scenario.loses_leader)
     planners = [order if planner is StartOrderPlanner else planner() for planner in PLANNERS]
     rehearsal = DryRun(store, planners, now, ids, quarantines=True)
@@ -101,7 +101,7 @@ def predict_scenario(
     tasks += [_build_task_outcome(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]
     tasks += _find_tasks_on_new_nodes(store, scenario.added, {task.id for task in waiting}, now)
     return evolve(
-        found,
+        result,
         tasks=_sort_outcomes(tasks),
         ending=ending,
         staying=staying,
@@ -123,11 +123,11 @@ def make_simulated_nodes(template: Node, count: int, highest_node_number: int, i
                 spec=spec,
                 role=Role.WORKER,
                 manager=None,
-                number=NodeNumber(highest_node_number + at),
+                number=NodeNumber(highest_node_number + index),
                 status=NodeStatus(NodeState.READY),
-                description=evolve(template.description, hostname=f"new-{at}"),
+                description=evolve(template.description, hostname=f"new-{index}"),
             )
-            for at in range(1, count + 1)
+            for index in range(1, count + 1)
         ]
     )
 
@@ -137,15 +137,26 @@ def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks
     """Apply the scenario, and simulate until every affected task has either been replaced or turned out to be
     impossible to replace.
     """
-    store, began = dry_run.store, dry_run.now
+    store, start_time = dry_run.store, dry_run.now
     cluster = store.cluster
     missed_s, silent_s = _compute_detection_delays_s(store, scenario)
     services = {task.service_id: store.service(task.service_id) for task in affected_tasks}
     waits = [get_replace_after_s(service.spec, cluster) or 0.0 for service in services.values() if service is not None]
-    end = began + max([silent_s, *waits]) + SETTLING_TIME_S
-    noticed = [(began + missed_s, NodeState.DISCONNECTED), (began + silent_s, NodeState.DOWN)] if scenario.lost else []
-    specs = {(it.service_id, it.revision): store.spec_of(it) for it in affected_tasks if it.node_id in scenario.lost}
-    leases, leases_end = LeaseTracker(began), sorted(_compute_lease_expiries(specs.values(), cluster, began, silent_s))
+    end = start_time + max([silent_s, *waits]) + SETTLING_TIME_S
+    noticed = (
+        [(start_time + missed_s, NodeState.DISCONNECTED), (start_time + silent_s, NodeState.DOWN)]
+        if scenario.lost
+        else []
+    )
+    specs = {
+        (task.service_id, task.revision): store.spec_of(task)
+        for task in affected_tasks
+        if task.node_id in scenario.lost
+    }
+    leases, leases_end = (
+        LeaseTracker(start_time),
+        sorted(_compute_lease_expiries(specs.values(), cluster, start_time, silent_s)),
+    )
     agents = SimulatedAgents(dry_run, store.tasks())
     yield from dry_run.settle_in_slices()  # the planners' first pass over the whole state
     if first := tuple(_build_initial_changes(store, scenario)):
@@ -166,7 +177,7 @@ def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks
         ):
             return
         # Nothing more happens at this time, so jump to the next planner wakeup, node state change or lease expiry.
-        coming = (dry_run.get_next_wakeup(), *(Instant(at) for at, _ in noticed), *leases_end)
+        coming = (dry_run.get_next_wakeup(), *(Instant(timestamp) for timestamp, _ in noticed), *leases_end)
         instants = [instant for instant in coming if instant is not None]
         if not instants or min(instants) > end:
             return

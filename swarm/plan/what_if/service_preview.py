@@ -87,8 +87,8 @@ PREVIEW_PLANNERS = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, St
 
 def build_store_copy(objects: Iterable[StoreObject], version: Version) -> Slices[Store]:
     """Build a separate store from a dump of objects, in slices."""
-    store, tables, left = Store(), StoreTables(), iter(objects)
-    while piece := list(islice(left, ITEMS_PER_SLICE)):
+    store, tables, remaining = Store(), StoreTables(), iter(objects)
+    while piece := list(islice(remaining, ITEMS_PER_SLICE)):
         tables.load(piece)
         yield
     store.replace(tables, version)
@@ -156,22 +156,22 @@ def _diff_tasks(store: Store, old_tasks: Sequence[Task], new_tasks: Sequence[Tas
 
 def _group_by_slot(tasks: Sequence[Task]) -> dict[tuple[int, NodeId], list[Task]]:
     """Group tasks by slot, or by node for global services and global jobs."""
-    places: dict[tuple[int, NodeId], list[Task]] = {}
+    slots: dict[tuple[int, NodeId], list[Task]] = {}
     for task in tasks:
-        places.setdefault((task.slot, NodeId("") if task.slot else task.node_id), []).append(task)
-    return places
+        slots.setdefault((task.slot, NodeId("") if task.slot else task.node_id), []).append(task)
+    return slots
 
 
 def _diff_slot(store: Store, old_tasks: list[Task], new_tasks: list[Task]) -> list[PlannedStep]:
-    kept = {task.id for task in old_tasks} & {task.id for task in new_tasks}
-    steps = [_make_planned_step(store, KEEP_VERB, task, "unchanged") for task in new_tasks if task.id in kept]
-    gone = [task for task in old_tasks if task.id not in kept]
-    come = [task for task in new_tasks if task.id not in kept]
-    if len(gone) == len(come) == 1 and come[0].node_id and gone[0].node_id not in ("", come[0].node_id):
-        text = f"from node {_get_node_name(store, gone[0].node_id)}: {_describe_task_reason(store, come[0])}"
-        return [*steps, _make_planned_step(store, "move", come[0], text)]
-    steps += [_make_planned_step(store, "stop", task, _describe_stop(store, task, come)) for task in gone]
-    return steps + [_make_planned_step(store, "start", task, _describe_task_reason(store, task)) for task in come]
+    kept_ids = {task.id for task in old_tasks} & {task.id for task in new_tasks}
+    steps = [_make_planned_step(store, KEEP_VERB, task, "unchanged") for task in new_tasks if task.id in kept_ids]
+    removed = [task for task in old_tasks if task.id not in kept_ids]
+    added = [task for task in new_tasks if task.id not in kept_ids]
+    if len(removed) == len(added) == 1 and added[0].node_id and removed[0].node_id not in ("", added[0].node_id):
+        text = f"from node {_get_node_name(store, removed[0].node_id)}: {_describe_task_reason(store, added[0])}"
+        return [*steps, _make_planned_step(store, "move", added[0], text)]
+    steps += [_make_planned_step(store, "stop", task, _describe_stop(store, task, added)) for task in removed]
+    return steps + [_make_planned_step(store, "start", task, _describe_task_reason(store, task)) for task in added]
 
 
 def _describe_stop(store: Store, task: Task, new_tasks: list[Task]) -> str:

@@ -25,23 +25,25 @@ def assign_group_volumes(view: StoreView, group: str) -> list[CsiVolume]:
     """Assign a group's volumes to the slots that are waiting for one. Return the volumes whose owners changed."""
     assignable = {volume.id: volume for volume in view.volumes.of_drivers.list_group(group) if _is_assignable(volume)}
     # Owners whose service was removed are dropped, but only once no task uses the volume.
-    kept = {
-        id: [one for one in volume.owners if view.get_service_by_name(one.service) or find_csi_consumers(view, id)]
+    retained = {
+        id: [
+            owner for owner in volume.owners if view.get_service_by_name(owner.service) or find_csi_consumers(view, id)
+        ]
         for id, volume in assignable.items()
     }
     given = dict[str, CsiVolume]()
     for owner, node in _find_waiting_owners(view, group).items():
-        places = [one for one in view.nodes() if node in ("", one.id)]
+        nodes = [candidate for candidate in view.nodes() if node in ("", candidate.id)]
         ranks: dict[str, tuple[int, bool]] = {}
         for id, volume in assignable.items():
-            if (not kept[id] or volume.spec.sharing in SHAREABLE_MODES) and any(
-                is_accessible_from(volume, one) for one in places
+            if (not retained[id] or volume.spec.sharing in SHAREABLE_MODES) and any(
+                is_accessible_from(volume, candidate) for candidate in nodes
             ):
-                ranks[id] = len(kept[id]), bool(volume.owners)  # prefer volumes without another service's data
+                ranks[id] = len(retained[id]), bool(volume.owners)  # prefer volumes without another service's data
         if ranks:
             id = min(ranks, key=ranks.__getitem__)
-            kept[id].append(owner)
-            given[id] = evolve(assignable[id], owners=tuple(kept[id]))
+            retained[id].append(owner)
+            given[id] = evolve(assignable[id], owners=tuple(retained[id]))
     return list(given.values())
 
 
@@ -64,10 +66,10 @@ def _find_waiting_owners(view: StoreView, group: str) -> dict[VolumeOwner, NodeI
     """Return the slots that need a volume from the group but have not been assigned any. Each slot maps to its node, if
     it already has a node.
     """
-    found: dict[VolumeOwner, NodeId] = {}
+    waiting: dict[VolumeOwner, NodeId] = {}
     specs = {
-        (one.service_id, one.number): one.spec
-        for one in view.volumes.of_drivers.get_consumers(VOLUME_GROUP_PREFIX + group)
+        (revision.service_id, revision.number): revision.spec
+        for revision in view.volumes.of_drivers.get_consumers(VOLUME_GROUP_PREFIX + group)
     }
     for service_id in sorted({service_id for service_id, _ in specs}):
         for task in view.tasks_of_service(service_id):
@@ -75,5 +77,5 @@ def _find_waiting_owners(view: StoreView, group: str) -> dict[VolumeOwner, NodeI
             if spec is not None and task.is_live and task.status.state <= TaskState.RUNNING:
                 owner = make_volume_owner(spec, task.slot, task.node_id)
                 if view.volumes.of_drivers.resolve_source(VOLUME_GROUP_PREFIX + group, owner) is None:
-                    found.setdefault(owner, task.node_id)
-    return found
+                    waiting.setdefault(owner, task.node_id)
+    return waiting

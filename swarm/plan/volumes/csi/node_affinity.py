@@ -38,22 +38,25 @@ def compute_csi_affinity(
     See `compute_volume_affinity` for the meaning of `claimed_nodes`.
     """
     nodes: frozenset[NodeId] | None = None
-    stays: list[VolumeAffinity] = []
+    affinities: list[VolumeAffinity] = []
     owner = make_volume_owner(spec, task.slot, task.node_id)
     for source, writes in find_csi_mounts(spec).items():
         volume = view.volumes.of_drivers.resolve_source(source, owner)
-        stay = (
+        affinity = (
             _build_missing_volume_affinity(view, source)
             if volume is None
             else _compute_affinity(view, volume, writes, task, claimed_nodes)
         )
-        nodes = stay.nodes if nodes is None else nodes & stay.nodes
-        stays.append(stay)
+        nodes = affinity.nodes if nodes is None else nodes & affinity.nodes
+        affinities.append(affinity)
     if nodes is None:
         return None
-    remedies = dict.fromkeys(stay.remedy for stay in stays if stay.remedy)
+    remedies = dict.fromkeys(affinity.remedy for affinity in affinities if affinity.remedy)
     return VolumeAffinity(
-        nodes, "; ".join(stay.text for stay in stays), VOLUME_UNAVAILABLE_REASON, remedy=" and ".join(remedies)
+        nodes,
+        "; ".join(affinity.text for affinity in affinities),
+        VOLUME_UNAVAILABLE_REASON,
+        remedy=" and ".join(remedies),
     )
 
 
@@ -100,8 +103,8 @@ def _compute_affinity(
     used = find_csi_consumers(view, name)
     # The orchestrator waits for a stopping task of the same service, but not for one of another service, as after a
     # redeploy.
-    unfinished = [one for tasks in used.values() for one in tasks if one.id != task.id]
-    others = [one for one in unfinished if one.is_live or one.service_id != task.service_id]
+    unfinished = [other for tasks in used.values() for other in tasks if other.id != task.id]
+    others = [other for other in unfinished if other.is_live or other.service_id != task.service_id]
     new = claimed_nodes.get(make_claim_key(name), ())
     if text := _find_sharing_violation(view, volume, is_writable, others, len(new)):
         return _exclude_all_nodes(
@@ -111,9 +114,9 @@ def _compute_affinity(
     if volume.spec.scope is VolumeScope.SINGLE:
         holders = {claim.node_id for claim in volume.claims} | used.keys() | set(new)
         if holders:
-            found = frozenset(holders) if len(holders) == 1 else frozenset()
+            allowed_nodes = frozenset(holders) if len(holders) == 1 else frozenset()
             return VolumeAffinity(
-                found,
+                allowed_nodes,
                 f"volume {name} is on {', '.join(sorted(_format_claiming_node(view, volume, id) for id in holders))}",
             )
     with_driver = [node for node in view.nodes() if find_plugin_description(node, driver)]
@@ -149,8 +152,8 @@ def _find_sharing_violation(
         return f"volume {name} allows one task at a time, and is in use by {_format_first_task(view, other_tasks)}"
     if sharing is VolumeSharing.ONEWRITER and is_writable:
         sources = name, VOLUME_GROUP_PREFIX + volume.spec.group
-        mounts = [(one, find_csi_mounts(spec)) for one in other_tasks if (spec := view.spec_of(one))]
-        writers = [one for one, found in mounts if any(found.get(source) for source in sources)]
+        mounts = [(other, find_csi_mounts(spec)) for other in other_tasks if (spec := view.spec_of(other))]
+        writers = [other for other, writable in mounts if any(writable.get(source) for source in sources)]
         if writers or new_claim_count:
             return f"volume {name} allows one writer at a time, and is in use by {_format_first_task(view, writers)}"
     return ""
@@ -166,9 +169,11 @@ def is_accessible_from(volume: CsiVolume, node: Node) -> bool:
     """Return whether the node's CSI topology gives it access to the volume. For a volume that does not exist yet,
     return whether it may be created in that topology.
     """
-    there = find_plugin_description(node, volume.spec.driver)
-    places = volume.topologies if volume.step is CsiVolumePhase.READY else volume.spec.required
-    return there is not None and (not places or any(place.contains_topology(there.topology) for place in places))
+    plugin = find_plugin_description(node, volume.spec.driver)
+    topologies = volume.topologies if volume.step is CsiVolumePhase.READY else volume.spec.required
+    return plugin is not None and (
+        not topologies or any(topology.contains_topology(plugin.topology) for topology in topologies)
+    )
 
 
 def _filter_by_volume_limit(
@@ -176,13 +181,15 @@ def _filter_by_volume_limit(
 ) -> list[Node]:
     """Return the nodes that are below the CSI plugin's limit of volumes per node."""
     driver = volume.spec.driver
-    most = {node.id: there.volumes_max for node in nodes if (there := find_plugin_description(node, driver))}
-    taken = Counter[NodeId]()
-    for one in view.volumes.of_drivers.all() if any(most.values()) else ():
-        if one.spec.driver == driver and one.id != volume.id:
-            holders = {claim.node_id for claim in one.claims}
-            taken.update(holders.union(claimed_nodes.get(make_claim_key(one.id), ()), find_csi_consumers(view, one.id)))
-    return [node for node in nodes if not most[node.id] or taken[node.id] < most[node.id]]
+    most = {node.id: plugin.volumes_max for node in nodes if (plugin := find_plugin_description(node, driver))}
+    volume_counts = Counter[NodeId]()
+    for other in view.volumes.of_drivers.all() if any(most.values()) else ():
+        if other.spec.driver == driver and other.id != volume.id:
+            holders = {claim.node_id for claim in other.claims}
+            volume_counts.update(
+                holders.union(claimed_nodes.get(make_claim_key(other.id), ()), find_csi_consumers(view, other.id))
+            )
+    return [node for node in nodes if not most[node.id] or volume_counts[node.id] < most[node.id]]
 
 
 # --- status text ---------------------------------------------------------------------------------------------------
@@ -193,9 +200,9 @@ def _format_nodes(view: StoreView, nodes: Collection[Node]) -> str:
 def _explain_missing_plugin(view: StoreView, driver: str) -> str:
     """Explain why a CSI plugin is not available on any node."""
     for node in view.nodes():
-        for one in node.description.drivers:
-            if one.name == driver and one.problem:
-                return f"on {format_node_name(view, node.id)}, {one.problem}"
+        for plugin in node.description.drivers:
+            if plugin.name == driver and plugin.problem:
+                return f"on {format_node_name(view, node.id)}, {plugin.problem}"
     return f"its socket must be csi/{driver}.sock in a node's state directory"
 
 
@@ -227,9 +234,9 @@ def format_volume_status(view: StoreView, volume: CsiVolume) -> str:
     """Describe which nodes a CSI volume is attached to, or what it is waiting for."""
     if volume.step is CsiVolumePhase.READY:
         return ", ".join(format_claim(view, volume, claim) for claim in volume.claims) or "no node"
-    trouble = format_plugin_error(volume, volume.trouble)
+    error = format_plugin_error(volume, volume.trouble)
     if volume.step is CsiVolumePhase.DELETING:
-        return f"being deleted{f': {trouble}' if trouble else ''}"
-    if trouble:
-        return f"not created yet: {trouble}"
+        return f"being deleted{f': {error}' if error else ''}"
+    if error:
+        return f"not created yet: {error}"
     return "being created" if volume.call else "made with its first task"

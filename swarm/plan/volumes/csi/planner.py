@@ -45,11 +45,11 @@ class CsiVolumesPlanner:
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[CsiPlannerMemory, Iterable[str]]:
         """Return the initial memory, and the keys of all CSI volumes and volume groups."""
         volumes = view.volumes.of_drivers
-        known = CsiPlannerMemory(frozenset(quarantined_ids), {volume.id for volume in volumes.all()})
+        memory = CsiPlannerMemory(frozenset(quarantined_ids), {volume.id for volume in volumes.all()})
         for source in volumes.get_sources():
             for revision in volumes.get_consumers(source):
-                known.of_revisions[revision.id] = tuple(find_csi_mounts(revision.spec))
-        return known, (*known.names, *filter(parse_volume_group, volumes.get_sources()))
+                memory.of_revisions[revision.id] = tuple(find_csi_mounts(revision.spec))
+        return memory, (*memory.names, *filter(parse_volume_group, volumes.get_sources()))
 
     def dirty(self, event: Event, memory: CsiPlannerMemory) -> Iterable[str]:
         """Return the keys of the volumes that have changed, or whose tasks or nodes have changed."""
@@ -86,10 +86,12 @@ class CsiVolumesPlanner:
         for key in filter(parse_volume_group, keys):
             with working_on(key):
                 changed = [] if key in memory.aside else assign_group_volumes(view, parse_volume_group(key))
-            groups += [(Update(one),) for one in changed]
-            names.update(dict.fromkeys([one.id for one in view.volumes.of_drivers.list_group(parse_volume_group(key))]))
-            for one in changed:  # the view does not show the new owner yet, so plan the volume in the next pass
-                del names[one.id]
+            groups += [(Update(volume),) for volume in changed]
+            names.update(
+                dict.fromkeys([volume.id for volume in view.volumes.of_drivers.list_group(parse_volume_group(key))])
+            )
+            for assigned in changed:  # the view does not show the new owner yet, so plan the volume in the next pass
+                del names[assigned.id]
         for key in names:
             volume = view.volumes.of_drivers.get_by_name(key)
             if volume is None or key in memory.aside:
@@ -101,8 +103,10 @@ class CsiVolumesPlanner:
                     continue
                 if after != volume:
                     groups.append((Update(after),))
-                if (at := find_next_retry_time(after, used := find_csi_consumers(view, key))) is not None and at > now:
-                    wake[key] = at  # an overdue call needs no timer: it is waiting for a node that can make it
+                if (
+                    retry_at := find_next_retry_time(after, used := find_csi_consumers(view, key))
+                ) is not None and retry_at > now:
+                    wake[key] = retry_at  # an overdue call needs no timer: it is waiting for a node that can make it
                 if volume.spec.availability is Availability.DRAIN:
                     drained = TaskReason(ReasonCode.CONSTRAINT, f"volume {key} is drained")
                     groups += [

@@ -61,8 +61,8 @@ def _build_create_request(volume: CsiVolume, secrets: Mapping[str, str], topolog
     if spec.size_bytes or spec.size_bytes_max:
         request["capacity_range"] = {"required_bytes": spec.size_bytes, "limit_bytes": spec.size_bytes_max}
     if topology.segments:  # a volume created in another topology would keep its service from running
-        here = [{"segments": topology.segments}]
-        request["accessibility_requirements"] = {"requisite": here, "preferred": here}
+        topologies = [{"segments": topology.segments}]
+        request["accessibility_requirements"] = {"requisite": topologies, "preferred": topologies}
     return request
 
 
@@ -72,14 +72,14 @@ def parse_controller_reply(method: str, reply: Mapping[str, Any]) -> CsiCallResu
         return CsiCallResult(context=reply["publish_context"])
     if not method.endswith("/CreateVolume"):
         return CsiCallResult()
-    made = reply.get("volume")
-    if not made or not made["volume_id"]:
+    created = reply.get("volume")
+    if not created or not created["volume_id"]:
         return CsiCallResult("INTERNAL", "the driver created a volume without an id")
     return CsiCallResult(
-        handle=made["volume_id"],
-        context=made["volume_context"],
-        size_bytes=made["capacity_bytes"],
-        topologies=tuple([Topology(one.get("segments", {})) for one in made["accessible_topology"]]),
+        handle=created["volume_id"],
+        context=created["volume_context"],
+        size_bytes=created["capacity_bytes"],
+        topologies=tuple([Topology(topology.get("segments", {})) for topology in created["accessible_topology"]]),
     )
 
 

@@ -62,14 +62,14 @@ class CsiCallResult:
 def find_plugin_description(node: Node | None, driver: str) -> CsiPluginDescription | None:
     """Return the node's report on this CSI plugin, or None if the plugin has not responded there."""
     drivers = () if node is None else node.description.drivers
-    return next((one for one in drivers if one.name == driver and one.node_name), None)
+    return next((plugin for plugin in drivers if plugin.name == driver and plugin.node_name), None)
 
 
 def find_plugin_capabilities(view: StoreView, driver: str) -> CsiCapabilities | None:
     """Return the CSI plugin's capabilities, or None until a node that runs its controller has reported them."""
-    found = [one for node in view.nodes() if (one := find_plugin_description(node, driver))]
-    creates, attaches = any(one.creates for one in found), any(one.attaches for one in found)
-    if not found or (any(one.has_controller for one in found) and not creates and not attaches):
+    plugins = [plugin for node in view.nodes() if (plugin := find_plugin_description(node, driver))]
+    creates, attaches = any(plugin.creates for plugin in plugins), any(plugin.attaches for plugin in plugins)
+    if not plugins or (any(plugin.has_controller for plugin in plugins) and not creates and not attaches):
         return None
     return CsiCapabilities(creates, attaches)
 
@@ -79,9 +79,12 @@ def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
     volume = view.volumes.of_drivers.get_by_name(name)
     if volume is None:
         return {}
-    found: dict[NodeId, list[Task]] = {}
-    specs = {(one.service_id, one.number): one.spec for one in view.volumes.of_drivers.find_volume_consumers(volume)}
-    by_name = {one.service_id for one in view.volumes.of_drivers.get_consumers(name)}
+    consumers: dict[NodeId, list[Task]] = {}
+    specs = {
+        (revision.service_id, revision.number): revision.spec
+        for revision in view.volumes.of_drivers.find_volume_consumers(volume)
+    }
+    by_name = {revision.service_id for revision in view.volumes.of_drivers.get_consumers(name)}
     for service_id in sorted({service_id for service_id, _ in specs}):
         tasks = (
             view.tasks_of_service(service_id) if service_id in by_name else _find_owner_tasks(view, volume, service_id)
@@ -90,8 +93,8 @@ def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
             spec = specs.get((service_id, task.revision))
             is_there = task.node_id and task.is_on_node
             if is_there and spec is not None and is_mounted_by(volume, spec, task):
-                found.setdefault(task.node_id, []).append(task)
-    return found
+                consumers.setdefault(task.node_id, []).append(task)
+    return consumers
 
 
 def _find_owner_tasks(view: StoreView, volume: CsiVolume, service_id: ServiceId) -> Iterator[Task]:
@@ -130,7 +133,9 @@ def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: Id
     # A pre-existing volume, or one whose plugin cannot create volumes, needs no CreateVolume call.
     if volume.step is CsiVolumePhase.CREATING and (volume.spec.handle or not capabilities.creates):
         volume = evolve(volume, step=CsiVolumePhase.READY, handle=volume.spec.handle or volume.spec.name, trouble=None)
-    claims = [claim for one in volume.claims if (claim := _advance_claim(view, volume, one, used, capabilities))]
+    claims = [
+        claim for old_claim in volume.claims if (claim := _advance_claim(view, volume, old_claim, used, capabilities))
+    ]
     if volume.step is CsiVolumePhase.READY:
         claims += _create_claims(view, volume, claims, used, capabilities)
     volume = volume if claims == [*volume.claims] else evolve(volume, claims=tuple(claims))
@@ -190,18 +195,18 @@ def _create_claims(
     capabilities: CsiCapabilities,
 ) -> list[CsiClaim]:
     """Return new claims for the nodes whose tasks are waiting for the volume."""
-    held = {claim.node_id for claim in claims}
-    found: list[CsiClaim] = []
+    claimed_nodes = {claim.node_id for claim in claims}
+    new_claims: list[CsiClaim] = []
     # The node with the oldest task goes first, which matters if the volume allows only one node.
     for id, tasks in sorted(consumers.items(), key=lambda item: min(task.created_at for task in item[1])):
-        there = find_plugin_description(view.node(id), volume.spec.driver)
-        if id in held or there is None or not any(task.is_live for task in tasks):
+        plugin = find_plugin_description(view.node(id), volume.spec.driver)
+        if id in claimed_nodes or plugin is None or not any(task.is_live for task in tasks):
             continue
-        if volume.spec.scope is VolumeScope.SINGLE and (held or found):
+        if volume.spec.scope is VolumeScope.SINGLE and (claimed_nodes or new_claims):
             break
         step = CsiClaimPhase.ATTACHING if capabilities.attaches else CsiClaimPhase.ATTACHED
-        found.append(CsiClaim(id, format_node_name(view, id), there.node_name, step))
-    return found
+        new_claims.append(CsiClaim(id, format_node_name(view, id), plugin.node_name, step))
+    return new_claims
 
 
 # --- calls ---------------------------------------------------------------------------------------------------------
@@ -209,9 +214,9 @@ def _schedule_call(
     view: StoreView, volume: CsiVolume, consumers: Mapping[NodeId, object], now: Instant, ids: IdGenerator
 ) -> CsiVolume:
     """Return the volume with its next CSI call set, if one is due."""
-    for claim, trouble in _list_pending_calls(volume, consumers):
-        if trouble is None or trouble.next_at <= now:
-            node = _choose_calling_node(view, volume, claim, NO_NODE if trouble is None else trouble.node_id)
+    for claim, failure in _list_pending_calls(volume, consumers):
+        if failure is None or failure.next_at <= now:
+            node = _choose_calling_node(view, volume, claim, NO_NODE if failure is None else failure.node_id)
             if node is not None:
                 return evolve(volume, call=CsiCall(ids.new(), node.id, claim))
     return volume
@@ -226,7 +231,7 @@ def _list_pending_calls(
     """
     if volume.step is CsiVolumePhase.READY or volume.claims:
         steps = (CsiClaimPhase.DETACHING, CsiClaimPhase.ATTACHING)
-        return [(one.node_id, one.trouble) for step in steps for one in volume.claims if one.step is step]
+        return [(claim.node_id, claim.trouble) for step in steps for claim in volume.claims if claim.step is step]
     if volume.step is CsiVolumePhase.CREATING and not consumers:
         return []  # the volume is created in the topology of its first task
     return [(NO_NODE, volume.trouble)]
@@ -237,7 +242,7 @@ def find_next_retry_time(volume: CsiVolume, consumers: Mapping[NodeId, object]) 
     if volume.call is not None:
         return None
     return min(
-        (trouble.next_at for _, trouble in _list_pending_calls(volume, consumers) if trouble is not None), default=None
+        (failure.next_at for _, failure in _list_pending_calls(volume, consumers) if failure is not None), default=None
     )
 
 
@@ -245,13 +250,15 @@ def _choose_calling_node(
     view: StoreView, volume: CsiVolume, claim_node_id: NodeId, last_failed_node_id: NodeId
 ) -> Node | None:
     """Choose the node that makes a controller call. Avoid the node that failed last time, then prefer managers."""
-    found: list[Node] = []
+    candidates: list[Node] = []
     for node in view.nodes():
-        there = find_plugin_description(node, volume.spec.driver)
-        if there is not None and not there.problem and node.status.state is NodeState.READY:
-            found += [node] if (there.attaches if claim_node_id else there.creates) else []
+        plugin = find_plugin_description(node, volume.spec.driver)
+        if plugin is not None and not plugin.problem and node.status.state is NodeState.READY:
+            candidates += [node] if (plugin.attaches if claim_node_id else plugin.creates) else []
     return min(
-        found, key=lambda node: (node.id == last_failed_node_id, node.role is not Role.MANAGER, node.id), default=None
+        candidates,
+        key=lambda node: (node.id == last_failed_node_id, node.role is not Role.MANAGER, node.id),
+        default=None,
     )
 
 
@@ -268,7 +275,7 @@ def apply_call_result(volume: CsiVolume, call_token: str, result: CsiCallResult,
     if call.claim:
         assert claim is not None, "a claim must remain while a call for it is in progress"
         after = _apply_claim_result(claim, call, result, now)
-        claims = [after if one is claim else one for one in volume.claims]
+        claims = [after if other is claim else other for other in volume.claims]
         return evolve(volume, claims=tuple(filter(None, claims)))
     if result.code:
         return evolve(volume, trouble=_record_failure(volume.trouble, call, result, now))
@@ -313,10 +320,10 @@ def apply_release_report(volume: CsiVolume, node: NodeId, error: str = "") -> Cs
         volume,
         claims=tuple(
             [
-                evolve(one, error=error, step=one.step if error else CsiClaimPhase.DETACHING)
-                if one.node_id == node and one.step is CsiClaimPhase.RELEASING
-                else one
-                for one in volume.claims
+                evolve(claim, error=error, step=claim.step if error else CsiClaimPhase.DETACHING)
+                if claim.node_id == node and claim.step is CsiClaimPhase.RELEASING
+                else claim
+                for claim in volume.claims
             ]
         ),
     )
