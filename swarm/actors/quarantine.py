@@ -63,5 +63,5 @@ class QuarantineRegistry:
 def summarize_exception(error: BaseException) -> str:
     """Return the exception's type and its message, truncated and on one line."""
     text = " ".join(str(error).split())
-    shown = text if len(text) <= ERROR_LENGTH_MAX else f"{text[:ERROR_LENGTH_MAX]}..."
-    return f"{type(error).__name__}: {shown}" if shown else type(error).__name__
+    truncated = text if len(text) <= ERROR_LENGTH_MAX else f"{text[:ERROR_LENGTH_MAX]}..."
+    return f"{type(error).__name__}: {truncated}" if truncated else type(error).__name__

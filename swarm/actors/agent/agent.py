@@ -152,13 +152,13 @@ class Agent(TaskAccessHandlers):
 
     async def _start_tasks_and_sessions(self, scope: Scope) -> None:
         """Adopt the persisted tasks and start looking for a manager."""
-        known = {id: known.recorded_status for id, known in self._tasks.known.items()}
+        statuses = {id: task.recorded_status for id, task in self._tasks.known.items()}
         last: Reporter | None = None
 
         # A restarted reporter takes over the state of the instance that crashed.
         def make_reporter() -> Reporter:
             nonlocal last
-            last = Reporter(self._store, self._entropy, known, crashed_reporter=last)
+            last = Reporter(self._store, self._entropy, statuses, crashed_reporter=last)
             return last
 
         self._reporter = await scope.start("reporter", make_reporter)
@@ -248,8 +248,10 @@ class Agent(TaskAccessHandlers):
     # --- assignments -----------------------------------------------------------------------------------------------
     async def _apply_assignments(self, assignments: Assignments) -> None:
         if assignments.full and self._session is not None and self._reporter is not None:
-            known = {assigned.task.id: assigned.task.status for assigned in assignments.tasks}
-            await self._reporter.tell(SessionBegan(self._session.dispatcher, self._session.session_id, known))
+            committed_statuses = {assigned.task.id: assigned.task.status for assigned in assignments.tasks}
+            await self._reporter.tell(
+                SessionBegan(self._session.dispatcher, self._session.session_id, committed_statuses)
+            )
         if self._leaving:
             return
         # A delta must directly follow the previous assignments. After a gap, a new session fetches the full set.
@@ -289,9 +291,9 @@ class Agent(TaskAccessHandlers):
         return evolve(self._config.base(), drivers=() if self._volumes is None else self._volumes.described)
 
     def _iter_measured_tasks(self) -> Iterable[MeasuredTask]:
-        for known in self._tasks.known.values():
-            if known.actor is not None:
-                yield MeasuredTask(self._build_workload(known.stored), known.actor.status)
+        for task in self._tasks.known.values():
+            if task.actor is not None:
+                yield MeasuredTask(self._build_workload(task.stored), task.actor.status)
 
     def _build_workload(self, stored: StoredTask) -> Workload:
         files_dir = self._files.get_directory(stored.task.id, stored.spec)
@@ -316,7 +318,7 @@ class Agent(TaskAccessHandlers):
         """Remove leftover task resources. Leftovers belong either to unknown tasks or to tasks that were already marked
         finished when the managers sent them to this node.
         """
-        owned = {id for id, known in self._tasks.known.items() if not known.was_over}
+        owned = {id for id, task in self._tasks.known.items() if not task.was_over}
         for id in sorted(task_ids - owned):
             self.job(discard_leftovers, resource_owner, id)
 
@@ -353,7 +355,7 @@ class Agent(TaskAccessHandlers):
         if self._reporter is None:
             return status
         statuses = await self._reporter.ask(GetStatuses(), timeout_s=AGENT_REQUEST_TIMEOUT_S)
-        return evolve(status, running=sum(one.state is TaskState.RUNNING for one in statuses.values()))
+        return evolve(status, running=sum(task_status.state is TaskState.RUNNING for task_status in statuses.values()))
 
     @handles(RuntimeFailed)
     def handle_runtime_failed(self, message: RuntimeFailed, turn: Turn[None]) -> None:

@@ -87,8 +87,8 @@ class NodeDescriber:
                     silent[kind] = str(error)
         self._log_availability_changes(silent)
         self._unresponsive = silent
-        whole = fill_missing_fields(description, self.newest) if silent else description
-        self.newest = evolve(whole, silent=tuple(sorted(silent)))
+        merged = fill_missing_fields(description, self.newest) if silent else description
+        self.newest = evolve(merged, silent=tuple(sorted(silent)))
         self._refresh_requested = trio.Event()
         self._described_at = trio.current_time()
         self._first_described_at = min(self._first_described_at, self._described_at)
@@ -126,13 +126,13 @@ class NodeDescriber:
     @property
     def notes(self) -> tuple[str, ...]:
         """One note for each runtime kind that was unavailable at the last refresh, with the reason."""
-        return tuple(format_unresponsive_runtime_note(kind, why) for kind, why in self._unresponsive.items())
+        return tuple(format_unresponsive_runtime_note(kind, reason) for kind, reason in self._unresponsive.items())
 
     def _log_availability_changes(self, unresponsive: dict[str, str]) -> None:
         """Log each change in an executor's availability once."""
-        for kind, why in unresponsive.items():
-            if self._unresponsive.get(kind) != why:
-                log.info("%s", format_unresponsive_runtime_note(kind, why))
+        for kind, reason in unresponsive.items():
+            if self._unresponsive.get(kind) != reason:
+                log.info("%s", format_unresponsive_runtime_note(kind, reason))
         for kind in self._unresponsive.keys() - unresponsive.keys():
             log.info("%s tasks can be scheduled on this node again", kind)
 

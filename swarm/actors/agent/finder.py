@@ -150,8 +150,10 @@ class ManagerPool:
     # --- observations ----------------------------------------------------------------------------------------------
     def update_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         """Replace the list of managers, and keep the weights of those already known. An empty list is ignored."""
-        listed = [one.address for one in managers if one.address and one.node_id != self.router.me.node_id]
-        addresses = [one.address for one in managers if one.address]
+        listed = [
+            manager.address for manager in managers if manager.address and manager.node_id != self.router.me.node_id
+        ]
+        addresses = [manager.address for manager in managers if manager.address]
         if not addresses:
             return
         self._former = select_former_managers((*self._weights, *self._former), addresses)
@@ -178,10 +180,10 @@ class ManagerPool:
         """Connect to a manager that responds. Otherwise raise UNAVAILABLE, listing each manager that was tried with its
         error.
         """
-        here = self._find_local_actor("dispatcher")
+        local_dispatcher = self._find_local_actor("dispatcher")
         # Prefer the local manager, unless it failed last time and there are others to try.
-        if here is not None and not (self._skip_here and self.addresses):
-            return _LocalManager(self, NodeId(self.router.me.node_id), here)
+        if local_dispatcher is not None and not (self._skip_here and self.addresses):
+            return _LocalManager(self, NodeId(self.router.me.node_id), local_dispatcher)
         self._skip_here = False
         # Reuse the current link, unless a redirect has named the leader.
         if self._in_use is not None and self._in_use.link.is_open and not self._leader:
@@ -216,16 +218,16 @@ class ManagerPool:
 
     def _list_addresses_in_dial_order(self) -> list[str]:
         """Return each known address once: first the leader from a redirect, then the others in weighted random order."""
-        left = dict.fromkeys(self._former, FORMER_MANAGER_WEIGHT)
-        left |= {address: max(0.0, weight) + WEIGHT_FLOOR for address, weight in self._weights.items()}
+        weights = dict.fromkeys(self._former, FORMER_MANAGER_WEIGHT)
+        weights |= {address: max(0.0, weight) + WEIGHT_FLOOR for address, weight in self._weights.items()}
         order = []
         leader, self._leader = self._leader, ""
         if leader:
-            left.pop(leader, None)
+            weights.pop(leader, None)
             order.append(leader)
-        while left:
-            order.append(self._pick_address_by_weight(left))
-            del left[order[-1]]
+        while weights:
+            order.append(self._pick_address_by_weight(weights))
+            del weights[order[-1]]
         return order
 
     def _pick_address_by_weight(self, weights: dict[str, float]) -> str:
@@ -285,20 +287,20 @@ class ManagerPool:
         """
         refusals: list[str] = []
         deadline = trio.current_time() + timeout_s
-        here = self.router.find_local_actor("ca") if anonymous else self._find_local_actor("ca")
-        if here is not None:
+        local_ca = self.router.find_local_actor("ca") if anonymous else self._find_local_actor("ca")
+        if local_ca is not None:
             try:
-                return await here.ask(request, timeout_s=timeout_s)
+                return await local_ca.ask(request, timeout_s=timeout_s)
             except SwarmError as error:
                 if error.code not in _FAILOVER_ERROR_CODES:
                     raise
                 refusals.append(error.text)
         for address in self._list_addresses_in_dial_order():
-            left = deadline - trio.current_time()
-            if left <= 0:
+            remaining_s = deadline - trio.current_time()
+            if remaining_s <= 0:
                 break
             try:
-                return await self._ask_authority_at(address, request, anonymous=anonymous, timeout_s=left)
+                return await self._ask_authority_at(address, request, anonymous=anonymous, timeout_s=remaining_s)
             except DialError as error:
                 refusals.append(str(error))
             except SwarmError as error:

@@ -89,8 +89,8 @@ class LeaseKeeper:
         return workload.task_id in self._held and self._compute_remaining_s(workload) <= 0
 
     async def release_lease(self, workload: Workload) -> None:
-        for known in (self._held, self._held_at, self._expires_at, self._refused):
-            known.pop(workload.task_id, None)
+        for table in (self._held, self._held_at, self._expires_at, self._refused):
+            table.pop(workload.task_id, None)
         await self._get_lease_support(workload).end_lease(workload)
 
     async def run(self) -> None:
@@ -165,15 +165,15 @@ class LeaseKeeper:
         session = self.session
         if session is None:
             return False
-        asked = [(workload, self._get_lease_support(workload).since_boot()) for workload in self._held.values()]
+        renewals = [(workload, self._get_lease_support(workload).since_boot()) for workload in self._held.values()]
         try:
             await session.dispatcher.ask(RenewLease(session.session_id), timeout_s=LEASE_RENEWAL_INTERVAL_S)
         except SwarmError as error:
-            log.info("could not renew the leases of %d tasks: %s", len(asked), error.text)
+            log.info("could not renew the leases of %d tasks: %s", len(renewals), error.text)
             return False
         async with trio.open_nursery() as nursery:
-            for workload, at in asked:
-                nursery.start_soon(self._extend_lease, workload, at + LEASE_DURATION_S)
+            for workload, requested_at in renewals:
+                nursery.start_soon(self._extend_lease, workload, requested_at + LEASE_DURATION_S)
         return True
 
     async def _extend_lease(self, workload: Workload, expires_at: float) -> None:
@@ -206,6 +206,6 @@ class LeaseKeeper:
         self._changed = trio.Event()
 
     def _get_lease_support(self, workload: Workload) -> Leasing:
-        found = self._executors[workload.spec.task.runtime_kind].leasing
-        assert found is not None, "the executor of a task that needs a lease must support leases"
-        return found
+        leasing = self._executors[workload.spec.task.runtime_kind].leasing
+        assert leasing is not None, "the executor of a task that needs a lease must support leases"
+        return leasing

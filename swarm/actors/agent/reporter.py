@@ -162,8 +162,8 @@ class Reporter(Actor):
     @handles(StatusChanged)
     def handle_status_changed(self, message: StatusChanged, turn: Turn[None]) -> None:
         """Store the status, unless it is a duplicate or older than the known one."""
-        known = self.newest.get(message.task_id)
-        if known is not None and (known == message.status or known.state > message.status.state):
+        previous = self.newest.get(message.task_id)
+        if previous is not None and (previous == message.status or previous.state > message.status.state):
             return
         self.newest[message.task_id] = message.status
         self._unrecorded[message.task_id] = None
@@ -183,8 +183,8 @@ class Reporter(Actor):
     @handles(ForgetTask)
     def forget(self, message: ForgetTask, turn: Turn[None]) -> None:
         """Discard everything that is known about the task."""
-        for known in (self.newest, self._unrecorded, self._unsent):
-            known.pop(message.task_id, None)
+        for table in (self.newest, self._unrecorded, self._unsent):
+            table.pop(message.task_id, None)
 
     @handles(SessionBegan)
     def handle_session_began(self, message: SessionBegan, turn: Turn[None]) -> None:
@@ -192,8 +192,10 @@ class Reporter(Actor):
         nothing to report.
         """
         self._session = _Session(message.dispatcher, message.session_id)
-        known = message.known
-        self._unsent = {id: None for id, status in self.newest.items() if not _is_already_known(status, known.get(id))}
+        committed_statuses = message.known
+        self._unsent = {
+            id: None for id, status in self.newest.items() if not _is_already_known(status, committed_statuses.get(id))
+        }
         self._failures = 0
         self._flush()
 

@@ -167,8 +167,8 @@ class SessionLoop:
             description = await self._describer.get_recent_description()
             async with connection.dispatcher.stream(
                 OpenSession(description, self._incarnation, confirms_networks=True), window=STREAM_WINDOW
-            ) as inlet:
-                opened = await self._wait_until_opened(inlet)
+            ) as session_items:
+                opened = await self._wait_until_opened(session_items)
                 self._registered = True
                 up = (
                     session_number,
@@ -184,7 +184,7 @@ class SessionLoop:
                         self._send_description_updates, connection.dispatcher, opened.session_id, description
                     )
                     nursery.start_soon(self._watch_connection, connection)
-                    nursery.start_soon(self._forward_session_items, session_number, inlet)
+                    nursery.start_soon(self._forward_session_items, session_number, session_items)
         except SwarmError as error:
             self._error = error
             self._end_current_session(error.text)

@@ -48,23 +48,22 @@ class TaskAccessHandlers(Actor):
         if self._reporter is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "this node is starting")
         statuses = await self._reporter.ask(GetStatuses(), timeout_s=STATUS_REQUEST_TIMEOUT_S)
-        found = [known.stored for known in self._tasks.known.values()]
+        stored_tasks = [task.stored for task in self._tasks.known.values()]
         return tuple(
-            (one.spec.name, evolve(one.task, status=statuses.get(one.task.id, one.task.status))) for one in found
+            (stored.spec.name, evolve(stored.task, status=statuses.get(stored.task.id, stored.task.status)))
+            for stored in stored_tasks
         )
 
     @handles(GetExecController)
     def get_exec_controller(self, request: GetExecController, turn: Turn[SupportsExec]) -> SupportsExec:
         """Return the task's controller. Raise PRECONDITION if the task is gone or does not support exec."""
-        known = self._tasks.known.get(request.task_id)
-        if known is None:
+        task = self._tasks.known.get(request.task_id)
+        if task is None:
             raise SwarmError(ErrorCode.PRECONDITION, f"task {request.task_id} is no longer on this node")
-        kind = known.stored.spec.task.runtime_kind
+        kind = task.stored.spec.task.runtime_kind
         executor = self._config.executors.get(kind)
         try:
-            controller: object = (
-                None if executor is None else executor.controller(self._tasks.workload_of(known.stored))
-            )
+            controller: object = None if executor is None else executor.controller(self._tasks.workload_of(task.stored))
         except ExecutorError as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
         if isinstance(controller, LeasedController):
@@ -80,11 +79,11 @@ class TaskAccessHandlers(Actor):
         """Stream the merged output of the requested tasks until it ends or the reader disconnects."""
         tasks = {}
         for id in request.task_ids:
-            known = self._tasks.known.get(id)
-            if known is None:
+            task = self._tasks.known.get(id)
+            if task is None:
                 continue
-            executor = self._config.executors.get(known.stored.spec.task.runtime_kind)
+            executor = self._config.executors.get(task.stored.spec.task.runtime_kind)
             if executor is not None:
-                tasks[id] = (executor, self._tasks.workload_of(known.stored))
+                tasks[id] = (executor, self._tasks.workload_of(task.stored))
         job = self.job(send_logs, turn.sink, tasks, request.options, self._config.node_id, self._readers, name="logs")
         turn.sink.on_close(job.cancel)

@@ -84,17 +84,17 @@ class UsageCollector:
                 await self._changed.wait()
 
     async def _measure_tasks(self) -> tuple[TaskUsage, ...]:
-        metrics = {one.service_id: one.metrics for one in self._wanted}
+        metrics = {target.service_id: target.metrics for target in self._wanted}
         tasks = [
             task
             for task in self._tasks()
             if task.workload.service_id in metrics and task.status.state is TaskState.RUNNING
         ]
         answers: dict[TaskId, list[float | None]] = {}
-        found: dict[TaskId, TaskResourceUsage] = {}
+        measurements: dict[TaskId, TaskResourceUsage] = {}
 
         async def measure(executor: GuardedExecutor, workloads: list[Workload]) -> None:
-            found.update(await _measure_consumption(executor, workloads))
+            measurements.update(await _measure_consumption(executor, workloads))
 
         async def collect_metric(task: MeasuredTask, index: int, metric: ScaleMetric) -> None:
             # Each sample goes to its metric's index. A missing sample stays None.
@@ -106,17 +106,22 @@ class UsageCollector:
                     measure, executor, [task.workload for task in tasks if task.workload.spec.task.runtime_kind == kind]
                 )
             for task in tasks:
-                asked = metrics[task.workload.service_id]
-                answers[task.workload.task_id] = [None] * len(asked)
-                for index, metric in enumerate(asked):
+                task_metrics = metrics[task.workload.service_id]
+                answers[task.workload.task_id] = [None] * len(task_metrics)
+                for index, metric in enumerate(task_metrics):
                     if metric.source:
                         nursery.start_soon(collect_metric, task, index, metric)
-        cores = self._compute_cores(found)
+        cores = self._compute_cores(measurements)
         return tuple(
             [
-                TaskUsage(id, cores.get(id, 0.0), found[id].memory_bytes if id in found else 0, tuple(answers[id]))
+                TaskUsage(
+                    id,
+                    cores.get(id, 0.0),
+                    measurements[id].memory_bytes if id in measurements else 0,
+                    tuple(answers[id]),
+                )
                 for id in answers
-                if id in found or any(value is not None for value in answers[id])
+                if id in measurements or any(value is not None for value in answers[id])
             ]
         )
 
@@ -140,9 +145,9 @@ class UsageCollector:
         try:
             with trio.fail_after(SAMPLE_TIMEOUT_S):
                 if metric.measure is MetricKind.URL:
-                    runtime, known = task.workload.spec.task.runtime, task.status.published_at
+                    runtime, published_at = task.workload.spec.task.runtime, task.status.published_at
                     text = await _fetch_metric_url(
-                        metric.source, "" if metric.is_service_wide else get_task_address(runtime, known)
+                        metric.source, "" if metric.is_service_wide else get_task_address(runtime, published_at)
                     )
                 else:
                     text = await self._run_metric_command(task.workload, metric.source)

@@ -97,8 +97,8 @@ def find_user(view: StoreView, author: str) -> User:
     """
     if not author.startswith(USER_PREFIX):
         return User(author, UserRole.ADMIN)
-    name, people = author.removeprefix(USER_PREFIX), view.cluster.people if view.cluster is not None else ()
-    return next((person for person in people if person.name == name), User(name))
+    name, users = author.removeprefix(USER_PREFIX), view.cluster.people if view.cluster is not None else ()
+    return next((user for user in users if user.name == name), User(name))
 
 
 def prepare_requested_spec(
@@ -107,19 +107,19 @@ def prepare_requested_spec(
     """Prepare the request's service spec with `prepare_service_spec`. First restore any parts of `current_service` that
     were hidden from the request's author.
     """
-    restored = asked = request.spec
+    restored = requested_spec = request.spec
     if current_service is not None:
         history = (revision.spec for revision in view.revisions_of(current_service.id))
-        restored = restore_hidden_fields(find_user(view, author), asked, current_service.spec, history)
-    elif get_registry_auth(asked) in (
+        restored = restore_hidden_fields(find_user(view, author), requested_spec, current_service.spec, history)
+    elif get_registry_auth(requested_spec) in (
         HIDDEN_REGISTRY_AUTH,
         UNCHANGED_REGISTRY_AUTH,
     ):  # the spec was copied from another service
-        restored = replace_registry_auth(asked, "")
+        restored = replace_registry_auth(requested_spec, "")
     spec, warnings = prepare_service_spec(view, restored, current_service)
-    return spec, (*warnings, CREDENTIALS_DROPPED_WARNING) if get_registry_auth(asked) and not get_registry_auth(
-        restored
-    ) else warnings
+    return spec, (*warnings, CREDENTIALS_DROPPED_WARNING) if get_registry_auth(
+        requested_spec
+    ) and not get_registry_auth(restored) else warnings
 
 
 class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
@@ -233,9 +233,11 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
     def _build_service_views(self, view: StoreView) -> tuple[api.ServiceView, ...]:
         return tuple(
             render_or_fall_back(
-                one.id, partial(self._build_service_view, view, one), partial(views.build_fallback_service_view, one)
+                service.id,
+                partial(self._build_service_view, view, service),
+                partial(views.build_fallback_service_view, service),
             )
-            for one in view.services()
+            for service in view.services()
         )
 
     def _build_service_view(self, view: StoreView, service: Service) -> api.ServiceView:
@@ -262,10 +264,10 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
 
         def build_reply(view: StoreView) -> api.ServiceExplanation:
             service = find_service(view, request.who)
-            why = explain_service_tasks(
+            explanation = explain_service_tasks(
                 view, service, self._clock.now(), self._manager.aside.describe_reason(service.id)
             )
-            return add_scaling_notes(why, view, service, self._manager.usages)
+            return add_scaling_notes(explanation, view, service, self._manager.usages)
 
         self._serve_read(turn, False, build_reply)
 
@@ -292,8 +294,8 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
                     tasks = [task for task in tasks if task.node_id == node.id]
             else:
                 tasks = view.tasks_of_node(node.id) if node is not None else view.tasks()
-            wanted = (task for task in tasks if request.all or task.is_live)
-            return views.build_task_views(view, wanted, self._manager.aside.describe_reason)
+            selected = (task for task in tasks if request.all or task.is_live)
+            return views.build_task_views(view, selected, self._manager.aside.describe_reason)
 
         self._serve_read(turn, request.stale, build_reply)
 
@@ -350,7 +352,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
     @handles(WatchCluster)
     def watch_cluster(self, request: WatchCluster, turn: StreamTurn[ClusterChanges]) -> None:
         """Stream the nodes, services and tasks, and their changes."""
-        journal, aside, usages = self._manager.journal, self._manager.aside, self._manager.usages
+        journal, quarantine, usages = self._manager.journal, self._manager.aside, self._manager.usages
         self._stream_in_job(
-            turn, follow_cluster, self._store, self._raft, journal, self._clock, turn.sink, aside, usages
+            turn, follow_cluster, self._store, self._raft, journal, self._clock, turn.sink, quarantine, usages
         )

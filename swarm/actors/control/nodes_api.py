@@ -75,7 +75,7 @@ class NodesApi(OperatorApiActor):
         async def decide(view: StoreView) -> tuple[Transaction, Node]:
             node = find_node(view, request.who)
             status = await self._fetch_raft_status()
-            member = any(one.node_id == node.id for one in status.members)
+            member = any(raft_member.node_id == node.id for raft_member in status.members)
             # `remove_node` resolves the name again, because the view may have changed during the await.
             node, group = node_requests.remove_node(
                 view, request.who, request.force, self._clock.now(), is_raft_member=member

@@ -146,8 +146,8 @@ class OperatorApiActor(Actor):
                 ErrorCode.UNAVAILABLE, f"cannot commit changes: {SOLE_MANAGER_DISK_MESSAGE}: {status.problem}"
             )
         try:
-            asked = partial(self._store.ask, ProposeChanges((transaction,)), timeout_s=COMMIT_TIMEOUT_S)
-            return find_commit_error(await (self._propose_with_disk_check(asked) if is_alone else asked()))
+            propose = partial(self._store.ask, ProposeChanges((transaction,)), timeout_s=COMMIT_TIMEOUT_S)
+            return find_commit_error(await (self._propose_with_disk_check(propose) if is_alone else propose()))
         except AskTimeout:
             # The entry may already be in the Raft log and commit later, so the outcome is unknown.
             problem = (await self._fetch_raft_status()).problem

@@ -77,7 +77,7 @@ class PermissionRule:
     """The role required to send a message, and an additional check for non-admins."""
 
     access: UserRole
-    check: PermissionCheck = lambda view, person, message: None
+    check: PermissionCheck = lambda view, user, message: None
 
 
 # --- fields of requests ------------------------------------------------------------------------------------------------
@@ -200,10 +200,10 @@ def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     try:
         service = find_service(view, message.who)
     except SwarmError:
-        found = view.service(find_task(view, message.who).service_id)
-        if found is None:
+        owner = view.service(find_task(view, message.who).service_id)
+        if owner is None:
             raise
-        service = found
+        service = owner
     name = service.spec.name
     require_name_ownership(user, name, "run programs in")
     for spec in list_running_specs(view, service):
@@ -303,11 +303,11 @@ def format_role(role: UserRole) -> str:
 
 def authenticate_peer(view: StoreView, peer: Peer) -> User:
     """Return the current user record for a peer. Raises DENIED if the user was removed or the login was revoked."""
-    people = view.cluster.people if view.cluster is not None else ()
-    person = next((each for each in people if each.name == peer.node_id), None)
-    if person is None or (peer.valid_from and peer.valid_from < person.since):
+    users = view.cluster.people if view.cluster is not None else ()
+    user = next((user for user in users if user.name == peer.node_id), None)
+    if user is None or (peer.valid_from and peer.valid_from < user.since):
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
-    return person
+    return user
 
 
 class PermissionGate:
@@ -319,6 +319,6 @@ class PermissionGate:
     def admit(self, peer: Peer, message: Any) -> Callable[[Any], Any]:
         """Authorize the message, and return the function that filters its replies. Raises DENIED."""
         view = self._view()
-        person = authenticate_peer(view, peer)
-        authorize_message(view, person, message)
-        return partial(filter_reply, person, message)
+        user = authenticate_peer(view, peer)
+        authorize_message(view, user, message)
+        return partial(filter_reply, user, message)

@@ -252,10 +252,10 @@ def _restore_hidden_file_references(
     if requested_files == tuple([use for use in stored_files if is_visible_file(user, use)]):
         return stored_files  # in the stored order, so that the task compares equal
     # A request that names a hidden secret is authorized as it is written.
-    named = {use.name.casefold() for use in requested_files if use.kind is FileKind.SECRET}
+    requested_names = {use.name.casefold() for use in requested_files if use.kind is FileKind.SECRET}
     return (
         *requested_files,
-        *[use for use in stored_files if not is_visible_file(user, use) and use.name.casefold() not in named],
+        *[use for use in stored_files if not is_visible_file(user, use) and use.name.casefold() not in requested_names],
     )
 
 

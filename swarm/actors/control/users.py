@@ -85,17 +85,17 @@ class UsersApi(OperatorApiActor):
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[Invitation]]:
             cluster, now = require_cluster(view), self._clock.now()
-            person = apply_user_request(cluster.people, request, now, format_author_name(view, self._get_author(turn)))
+            user = apply_user_request(cluster.people, request, now, format_author_name(view, self._get_author(turn)))
             token = ""
             if request.revokes:
-                person = evolve(person, since=now)
+                user = evolve(user, since=now)
             if request.invites:
                 check_token_lifetime(request.expires_s)
-                person, token = issue_login_token(cluster, person, now + request.expires_s, self._manager.entropy)
-            group = _build_user_transaction(cluster, person)
-            warnings = tuple(describe_stack_overlaps(view, person, request.stacks or ()))
+                user, token = issue_login_token(cluster, user, now + request.expires_s, self._manager.entropy)
+            group = _build_user_transaction(cluster, user)
+            warnings = tuple(describe_stack_overlaps(view, user, request.stacks or ()))
             address = self._manager.get_advertise_address()
-            return group, lambda after: Invitation(describe_user(after, person, now), token, address, warnings)
+            return group, lambda after: Invitation(describe_user(after, user, now), token, address, warnings)
 
         self._serve_write(turn, decide)
 
@@ -106,8 +106,8 @@ class UsersApi(OperatorApiActor):
             now = self._clock.now()
             return tuple(
                 [
-                    describe_user(view, each, now)
-                    for each in sorted(require_cluster(view).people, key=lambda each: each.name)
+                    describe_user(view, user, now)
+                    for user in sorted(require_cluster(view).people, key=lambda user: user.name)
                 ]
             )
 
@@ -118,10 +118,10 @@ class UsersApi(OperatorApiActor):
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[tuple[UserView, ...]]]:
             cluster = require_cluster(view)
-            gone = [require_user(cluster.people, name) for name in dict.fromkeys(request.names)]
-            left = tuple([person for person in cluster.people if person not in gone])
-            removed = tuple([build_user_view(person, self._clock.now()) for person in gone])
-            return (Update(evolve(cluster, people=left)),), lambda after: removed
+            removed_users = [require_user(cluster.people, name) for name in dict.fromkeys(request.names)]
+            remaining = tuple([user for user in cluster.people if user not in removed_users])
+            removed = tuple([build_user_view(user, self._clock.now()) for user in removed_users])
+            return (Update(evolve(cluster, people=remaining)),), lambda after: removed
 
         self._serve_write(turn, decide)
 
@@ -145,11 +145,11 @@ class UsersApi(OperatorApiActor):
         """Issue a user certificate and consume the login token. The transaction leaves all other users unchanged."""
         for _ in range(LOGIN_ATTEMPTS_MAX):
             cluster = require_cluster(await self._read_latest_view())
-            person = authenticate_token(cluster, request.token, self._clock.now())
-            answer = await self._issue_certificate(cluster, request.csr_pem, person)
+            user = authenticate_token(cluster, request.token, self._clock.now())
+            answer = await self._issue_certificate(cluster, request.csr_pem, user)
             # An external CA may backdate the certificate to before `since`, which would make it look revoked.
-            since = min(person.since, Instant(parse_validity(answer.pem).not_before))
-            after = evolve(person, token="", token_until=Instant(0.0), since=since)
+            since = min(user.since, Instant(parse_validity(answer.pem).not_before))
+            after = evolve(user, token="", token_until=Instant(0.0), since=since)
             (refusal,) = await self._store.ask(
                 ProposeChanges((_build_user_transaction(cluster, after),)), timeout_s=COMMIT_TIMEOUT_S
             )
@@ -184,40 +184,40 @@ class UsersApi(OperatorApiActor):
 # --- decisions -------------------------------------------------------------------------------------------------------
 def apply_user_request(users: Sequence[User], request: WriteUser, now: Instant, author: str) -> User:
     """Return the user as created or updated by the request. Raises EXISTS, NOT_FOUND or INVALID."""
-    known = next((person for person in users if person.name == request.name), None)
+    existing = next((user for user in users if user.name == request.name), None)
     if request.is_new:
-        if known is not None:
+        if existing is not None:
             hint = {"hint": f"change the user's permissions with `swarm user update {request.name}`"}
             raise SwarmError(ErrorCode.EXISTS, f"user {request.name} already exists", hint)
         if problem := find_user_name_problem(request.name):
             raise SwarmError(ErrorCode.INVALID, problem)
         if len(users) >= USERS_MAX:
             raise SwarmError(ErrorCode.PRECONDITION, f"the cluster already has {USERS_MAX} users, which is the maximum")
-        known = User(request.name, since=now, created_at=now, created_by=author)
-    person = known or require_user(users, request.name)
-    person = evolve(
-        person,
-        access=person.access if request.access is None else request.access,
-        stacks=person.stacks if request.stacks is None else tuple(dict.fromkeys(request.stacks)),
-        has_power=person.has_power if request.has_power is None else request.has_power,
+        existing = User(request.name, since=now, created_at=now, created_by=author)
+    user = existing or require_user(users, request.name)
+    user = evolve(
+        user,
+        access=user.access if request.access is None else request.access,
+        stacks=user.stacks if request.stacks is None else tuple(dict.fromkeys(request.stacks)),
+        has_power=user.has_power if request.has_power is None else request.has_power,
     )
-    person = _apply_quota(person, request.quota)
-    if len(person.stacks) > STACKS_PER_USER_MAX:
+    user = _apply_quota(user, request.quota)
+    if len(user.stacks) > STACKS_PER_USER_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a user can have at most {STACKS_PER_USER_MAX} stacks")
     for stack in request.stacks or ():
         if wrong := validate.find_name_problem(stack, "stack"):
             raise SwarmError(ErrorCode.INVALID, wrong, {"hint": "add --stack NAME, once per stack"})
-    if person.access is UserRole.DEPLOYER and not person.stacks:
+    if user.access is UserRole.DEPLOYER and not user.stacks:
         hint = {"hint": "add --stack NAME, once per stack, or use --role admin for full access"}
         raise SwarmError(
             ErrorCode.INVALID,
-            f"{person.name} would not be able to deploy anything: a deployer must have at least one stack",
+            f"{user.name} would not be able to deploy anything: a deployer must have at least one stack",
             hint,
         )
-    if person.access is not UserRole.DEPLOYER and (person.stacks or person.has_power):
-        text = f"--stack and --allow-power apply only to deployers, but {person.name} is {format_role(person.access)}"
+    if user.access is not UserRole.DEPLOYER and (user.stacks or user.has_power):
+        text = f"--stack and --allow-power apply only to deployers, but {user.name} is {format_role(user.access)}"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": 'to remove these settings, add --stack "" --no-allow-power'})
-    return person
+    return user
 
 
 def _apply_quota(user: User, quota: Quota | None) -> User:
@@ -240,10 +240,10 @@ def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) 
     by name prefix, so the owner of `shop` also owns everything in `shop_blog`.
     """
     others = [
-        (stack, f" of {one.name}")
-        for one in require_cluster(view).people
-        if one.name != user.name
-        for stack in one.stacks
+        (stack, f" of {other_user.name}")
+        for other_user in require_cluster(view).people
+        if other_user.name != user.name
+        for stack in other_user.stacks
     ]
     labels = {service.spec.labels.get(STACK_LABEL, "") for service in view.services()} if stacks else set()
     others += [(label, "") for label in sorted(labels - {"", *(stack for stack, _ in others)})]
@@ -277,17 +277,17 @@ def authenticate_token(cluster: Cluster, token_text: str, now: Instant) -> User:
     except TokenError as error:
         raise SwarmError(ErrorCode.INVALID, str(error)) from None
     digest = hash_token_secret(token)
-    for person in cluster.people:
-        if person.token == digest and now < person.token_until:
-            return person
+    for user in cluster.people:
+        if user.token == digest and now < user.token_until:
+            return user
     raise SwarmError(ErrorCode.DENIED, INVALID_TOKEN_MESSAGE)
 
 
 def require_user(users: Sequence[User], name: str) -> User:
     """Return the user with this name. Raises NOT_FOUND if there is none."""
-    for person in users:
-        if person.name == name:
-            return person
+    for user in users:
+        if user.name == name:
+            return user
     raise SwarmError(
         ErrorCode.NOT_FOUND, f"there is no user {quote_input(name)}", {"hint": "run `swarm user ls` to list the users"}
     )

@@ -78,7 +78,7 @@ def build_task_view(view: StoreView, task: Task) -> TaskView:
 def build_task_view_with_fallback(view: StoreView, task: Task) -> TaskView:
     """Return a task view for a listing, falling back to bare IDs if the view cannot be built."""
     bare = TaskView(task, task.service_id, task.node_id, name=task.id)
-    return render_or_fall_back(task.id, partial(build_task_view, view, task), lambda why: evolve(bare, image=why))
+    return render_or_fall_back(task.id, partial(build_task_view, view, task), lambda reason: evolve(bare, image=reason))
 
 
 def build_task_views(
@@ -89,11 +89,18 @@ def build_task_views(
     `get_quarantine_message` returns a service's quarantine message, and is called once per service.
     """
     views = [build_task_view_with_fallback(view, task) for task in tasks]
-    aside = {id for id in {one.task.service_id for one in views} if get_quarantine_message(id)}
-    if aside:
-        views = [evolve(one, set_aside=one.task.service_id in aside) for one in views]
-    views.sort(key=lambda one: (-one.task.is_live, -one.task.created_at, -one.task.version, one.task.id))
-    views.sort(key=lambda one: (one.service_name, one.task.slot, one.name))
+    quarantined = {id for id in {task_view.task.service_id for task_view in views} if get_quarantine_message(id)}
+    if quarantined:
+        views = [evolve(task_view, set_aside=task_view.task.service_id in quarantined) for task_view in views]
+    views.sort(
+        key=lambda task_view: (
+            -task_view.task.is_live,
+            -task_view.task.created_at,
+            -task_view.task.version,
+            task_view.task.id,
+        )
+    )
+    views.sort(key=lambda task_view: (task_view.service_name, task_view.task.slot, task_view.name))
     return tuple(views)
 
 
@@ -101,9 +108,9 @@ def build_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) ->
     """Return a view of a node with its task count, which is 0 while the node is down. For a manager, include its Raft
     status from `raft`.
     """
-    here = () if node.status.state is NodeState.DOWN else view.tasks_of_node(node.id)
-    tasks = sum(1 for task in here if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING)
-    member = next((one for one in raft.members if one.node_id == node.id), None) if raft is not None else None
+    node_tasks = () if node.status.state is NodeState.DOWN else view.tasks_of_node(node.id)
+    tasks = sum(1 for task in node_tasks if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING)
+    member = next((member for member in raft.members if member.node_id == node.id), None) if raft is not None else None
     if member is None or raft is None or node.role is not Role.MANAGER:
         return NodeView(node, tasks=tasks)
     return NodeView(
@@ -113,7 +120,7 @@ def build_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) ->
 
 def build_node_view_with_fallback(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
     """Return a node view for a listing. If the full view cannot be built, return a view without task counts."""
-    return render_or_fall_back(node.id, partial(build_node_view, view, node, raft), lambda why: NodeView(node))
+    return render_or_fall_back(node.id, partial(build_node_view, view, node, raft), lambda reason: NodeView(node))
 
 
 def _get_replication_progress(raft: RaftStatusView, member: MemberView) -> dict[str, int]:
@@ -131,12 +138,12 @@ def build_dry_run_reply(
     service: Service, warnings: tuple[str, ...], steps: Sequence[PlannedStep]
 ) -> ServiceWriteResult:
     """Build the reply to a dry run of a service change. A long plan is truncated, and the omitted steps are counted."""
-    shown: Sequence[PlannedStep] = steps
+    shown_steps: Sequence[PlannedStep] = steps
     if len(steps) > PLAN_LINES_MAX:
         changing = [step for step in steps if step.verb != KEEP_VERB]
-        shown = changing[:PLAN_LINES_MAX]
-    left_out = Counter(step.verb for step in steps) - Counter(step.verb for step in shown)
-    lines = tuple(PlanLine(step.verb, step.slot, step.node_name, step.text) for step in shown)
+        shown_steps = changing[:PLAN_LINES_MAX]
+    left_out = Counter(step.verb for step in steps) - Counter(step.verb for step in shown_steps)
+    lines = tuple(PlanLine(step.verb, step.slot, step.node_name, step.text) for step in shown_steps)
     return ServiceWriteResult(service, warnings, lines, dict(left_out))
 
 
@@ -171,7 +178,7 @@ NAME_LISTERS: Mapping[str, NameLister] = {
     "task": _list_task_names,
     "network": lambda view: (network.name for network in view.networks.all()),
     "volume": lambda view: (
-        name for table in (view.volumes, view.volumes.of_drivers) for name in [one.id for one in table.all()]
+        name for table in (view.volumes, view.volumes.of_drivers) for name in [volume.id for volume in table.all()]
     ),
     "secret": _make_file_name_lister(FileKind.SECRET),
     "config": _make_file_name_lister(FileKind.CONFIG),

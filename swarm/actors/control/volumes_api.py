@@ -88,7 +88,7 @@ class VolumesApi(OperatorApiActor):
             doomed, group = volume_directories.prune_directories(view, volume, request)
             if group:
                 # The last report may be ten seconds old, and the primary may have been deleted since.
-                marked = [home.node_id for home in volume.homes if home.generation is not None]
+                marked = [primary.node_id for primary in volume.homes if primary.generation is not None]
                 scanned = await self._scan_directories(marked, request.name, wants_sizes=False)
                 volume_directories.check_primaries(view, volume, scanned)
             return group, doomed
@@ -101,7 +101,9 @@ class VolumesApi(OperatorApiActor):
 
     async def _list_directories(self, name: str) -> tuple[api.DirectoryView, ...]:
         volume = volume_requests.find_volume(await self._read_latest_view(), name)
-        measured = await self._scan_directories({one.node_id for one in volume.directories}, name, wants_sizes=True)
+        measured = await self._scan_directories(
+            {directory.node_id for directory in volume.directories}, name, wants_sizes=True
+        )
         for id, directories in measured.items():
             volume = replace_directories(volume, id, directories)
         # The local view may be newer than `volume`, but it only supplies node names.
@@ -113,14 +115,14 @@ class VolumesApi(OperatorApiActor):
         """Ask the given nodes to scan their directories for the volume, and return the results of the nodes that reply
         in time.
         """
-        found: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
+        results: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
         with trio.move_on_after(DIRECTORY_SCAN_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for id in sorted(nodes):
                     node = self._local_view().node(id)
                     if node is not None and node.status.state is NodeState.READY:
-                        nursery.start_soon(self._scan_node, RelayMeasurement(id, name, wants_sizes), found)
-        return found
+                        nursery.start_soon(self._scan_node, RelayMeasurement(id, name, wants_sizes), results)
+        return results
 
     async def _scan_node(self, request: RelayMeasurement, results: dict[NodeId, tuple[VolumeDirectory, ...]]) -> None:
         """Ask a node to scan its volume directories, and add the result to `results`. The request may have to be

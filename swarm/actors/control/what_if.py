@@ -36,9 +36,9 @@ class WhatIfApi(OperatorApiActor):
             happening = _build_scenario(view, request, self._manager.entropy)
             happening = evolve(happening, loses_leader=self._node_id in happening.lost)
             slices = predict_scenario(view.dump(), view.version, happening, self._clock.now(), self._manager.entropy)
-            found = await run_in_slices(slices)
+            result = await run_in_slices(slices)
             return evolve(
-                found, tasks=found.tasks[:REPLY_TASKS_MAX], left_out=max(0, len(found.tasks) - REPLY_TASKS_MAX)
+                result, tasks=result.tasks[:REPLY_TASKS_MAX], left_out=max(0, len(result.tasks) - REPLY_TASKS_MAX)
             )
 
         self.answer_in_job(turn, build_reply)
@@ -52,10 +52,10 @@ def _build_scenario(view: StoreView, request: RunWhatIf, id_generator: IdGenerat
     added: tuple[Node, ...] = ()
     if request.added:
         like = find_node(view, request.like) if request.like else _pick_template_node(view)
-        taken = max((node.number for node in view.nodes()), default=0)
-        added = make_simulated_nodes(like, request.added, taken, id_generator)
-    lost = frozenset([find_node(view, who).id for who in dict.fromkeys(request.lost)])
-    drained = frozenset([find_node(view, who).id for who in dict.fromkeys(request.drained)])
+        highest_number = max((node.number for node in view.nodes()), default=0)
+        added = make_simulated_nodes(like, request.added, highest_number, id_generator)
+    lost = frozenset([find_node(view, name).id for name in dict.fromkeys(request.lost)])
+    drained = frozenset([find_node(view, name).id for name in dict.fromkeys(request.drained)])
     if not (lost or drained or added):
         raise SwarmError(
             ErrorCode.INVALID, "nothing to simulate: specify nodes to lose or drain, or a number of nodes to add"

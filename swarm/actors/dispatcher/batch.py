@@ -171,7 +171,7 @@ class PendingWrites:
         """
         waiters, self.status_waiters = self.status_waiters, deque()
         notify_waiters([waiter for _, waiter in waiters], error)
-        for node_id, wish in [found for found in self.nodes.items() if found[1].waiters]:
+        for node_id, wish in [item for item in self.nodes.items() if item[1].waiters]:
             del self.nodes[node_id]
             notify_waiters(wish.waiters, error)
 

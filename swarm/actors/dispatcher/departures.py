@@ -53,7 +53,7 @@ class TaskDeregistrationTracker:
         if state == self._applied_state:
             reply.answer(None)
             return
-        departure = next((one for one in self._pending if one.state == state), None)
+        departure = next((pending for pending in self._pending if pending.state == state), None)
         if departure is None:
             departure = _PendingDeregistration(state)
             self._update_missing_confirmations(departure.missing, self._directory.list_member_nodes(networks))
@@ -102,4 +102,4 @@ class TaskDeregistrationTracker:
                 for later in departure.waiting:
                     later.answer(None)
                 departure.waiting.clear()
-        self._pending = [one for one in self._pending if one.waiting]
+        self._pending = [departure for departure in self._pending if departure.waiting]

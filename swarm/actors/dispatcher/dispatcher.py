@@ -123,8 +123,8 @@ class Dispatcher(Actor):
         """Load the current store state, then subscribe to changes. The state is loaded first because after a restart
         the mailbox may already hold messages.
         """
-        async with self._store.stream(WatchStore(), window=1) as inlet:
-            self._resync((await inlet.receive()).view)
+        async with self._store.stream(WatchStore(), window=1) as store_changes:
+            self._resync((await store_changes.receive()).view)
         self.keep_subscribed(self._store, STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW)
         self.job(self._run_ticker)
 
@@ -177,13 +177,13 @@ class Dispatcher(Actor):
                 f"a report may contain at most {STATUSES_PER_REPORT_MAX} statuses; split the statuses across several reports",
             )
         reported = [(report.task_id, limit_status(report.status)) for report in request.reports]
-        news = [
+        new_statuses = [
             (task_id, status) for task_id, status in reported if self._is_new_status(session.node_id, task_id, status)
         ]
-        if not news:
+        if not new_statuses:
             return ReportAck()
         now = self._clock.now()
-        for task_id, status in news:
+        for task_id, status in new_statuses:
             self._pending_writes.add_status(task_id, evolve(status, applied_at=now))
         self._pending_writes.add_status_waiter(_make_reply_waiter(turn))
         self._propose_pending_writes()
@@ -206,9 +206,9 @@ class Dispatcher(Actor):
     def report_usage(self, request: ReportUsage, turn: Turn[None]) -> None:
         """Record the reported usage, ignoring tasks that are not assigned to the calling node."""
         session = self._sessions.require_session(turn.caller, request.session_id)
-        named = [(usage, self._view.task(usage.task_id)) for usage in request.usages]
-        own = [usage for usage, task in named if task is not None and task.node_id == session.node_id]
-        self._usages.record_usage(own, self._clock.monotonic())
+        reported = [(usage, self._view.task(usage.task_id)) for usage in request.usages]
+        usages = [usage for usage, task in reported if task is not None and task.node_id == session.node_id]
+        self._usages.record_usage(usages, self._clock.monotonic())
 
     @handles(ConfirmNetworks)
     def confirm_networks(self, request: ConfirmNetworks, turn: Turn[None]) -> None:
@@ -248,8 +248,8 @@ class Dispatcher(Actor):
         file = get_permitted_file(self._view, session.node_id, request)
         if not file.driver:
             return FileContent(file.data, file.template)
-        asked = build_secret_request(self._view, file, request.task_id)
-        self.answer_in_job(turn, fetch_secret_content, self._dial_plugin, file, asked)
+        request_body = build_secret_request(self._view, file, request.task_id)
+        self.answer_in_job(turn, fetch_secret_content, self._dial_plugin, file, request_body)
         return None
 
     @handles(AuthorizeLocalImage)
@@ -266,9 +266,13 @@ class Dispatcher(Actor):
         view, cluster = self._view, self._view.cluster
         if cluster is None:
             return FormerNodes(())
-        asked = request.nodes[:FORMER_NODE_QUERY_IDS_MAX]
+        candidates = request.nodes[:FORMER_NODE_QUERY_IDS_MAX]
         return FormerNodes(
-            tuple(one.node_id for one in asked if is_removed_node(view, cluster, one.node_id, one.cluster_id))
+            tuple(
+                candidate.node_id
+                for candidate in candidates
+                if is_removed_node(view, cluster, candidate.node_id, candidate.cluster_id)
+            )
         )
 
     @handles(GetLeaveWarnings)

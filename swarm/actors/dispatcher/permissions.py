@@ -50,11 +50,11 @@ def is_new_status(task: Task | None, node_id: NodeId, status: TaskStatus) -> boo
         raise SwarmError(ErrorCode.DENIED, text)
     if status.state <= TaskState.ASSIGNED or status.state is TaskState.REMOVE:
         raise SwarmError(ErrorCode.INVALID, f"an agent may not report the task state {status.state.name}")
-    known = task.status
-    if status.state is not known.state:
-        return status.state > known.state
+    current = task.status
+    if status.state is not current.state:
+        return status.state > current.state
     # `applied_at` and `running_at` are set by the managers, not by the agent.
-    return evolve(status, applied_at=known.applied_at, running_at=known.running_at) != known
+    return evolve(status, applied_at=current.applied_at, running_at=current.running_at) != current
 
 
 def limit_status(status: TaskStatus) -> TaskStatus:
@@ -108,9 +108,9 @@ def get_permitted_file(view: StoreView, node_id: NodeId, request: GetFile) -> Cl
     if task.status.state.is_terminal:
         raise SwarmError(ErrorCode.DENIED, f"access to {file_label} denied: task {task.id} has finished")
     spec = view.spec_of(task)
-    wanted = (request.kind, request.name, request.number)
+    key = (request.kind, request.name, request.number)
     uses = () if spec is None else spec.task.files
-    use = next((use for use in uses if (use.kind, use.name, use.number) == wanted), None)
+    use = next((use for use in uses if (use.kind, use.name, use.number) == key), None)
     if use is None:
         text = f"access to {file_label} denied: task {task.id} does not use version {request.number}"
         raise SwarmError(ErrorCode.DENIED, text)

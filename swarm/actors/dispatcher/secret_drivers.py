@@ -80,7 +80,7 @@ def build_secret_request(view: StoreView, file: ClusterFile, task_id: TaskId) ->
     if task is None or spec is None:
         raise SwarmError(ErrorCode.DENIED, f"access to secret {file.name} denied: task {task_id} no longer exists")
     runtime, newest = spec.task.runtime, view.files.get_latest(FileKind.SECRET, file.name)
-    asked = {
+    body = {
         "SecretName": file.name,
         # Use the latest labels, since changing only the labels does not give tasks a new version.
         "SecretLabels": (newest or file).labels,
@@ -94,7 +94,7 @@ def build_secret_request(view: StoreView, file: ClusterFile, task_id: TaskId) ->
         "NodeID": task.node_id,
         "ServiceEndpointSpec": _build_endpoint_spec(spec),
     }
-    return {name: value for name, value in asked.items() if value}
+    return {name: value for name, value in body.items() if value}
 
 
 def _build_endpoint_spec(spec: ServiceSpec) -> dict[str, Any]:
@@ -136,9 +136,9 @@ def _parse_secret_value(driver_label: str, status: int, body: bytes) -> bytes:
     valid secret.
     """
     try:
-        found = json.loads(body)
-        error = str(found.get("Err") or "")
-        data = base64.b64decode(found.get("Value") or "", validate=True)
+        response = json.loads(body)
+        error = str(response.get("Err") or "")
+        data = base64.b64decode(response.get("Value") or "", validate=True)
     except (ValueError, TypeError, AttributeError, binascii.Error):
         error, data = "", b""
     if error or status != 200:

@@ -317,8 +317,8 @@ class AgentSessions:
         node = view.node(session.node_id) if session.news else None
         if node is not None:
             managers = tuple(ManagerAddress(id, address) for id, address in sorted(self.managers.items()))
-            known = self._trusted_roots, self._tunnel_key_expiry_s, self._issuer
-            items.append(SessionChanged(node, managers, *known, measures=measures))
+            security_settings = self._trusted_roots, self._tunnel_key_expiry_s, self._issuer
+            items.append(SessionChanged(node, managers, *security_settings, measures=measures))
         assignments = self._build_assignments(session, view)
         if assignments is not None:
             items.append(assignments)
@@ -329,7 +329,7 @@ class AgentSessions:
     def _build_assignments(self, session: AgentSession, view: StoreView) -> Assignments | None:
         if session.full:
             session.networks.clear()
-        networks, left = self._directory.build_deltas(view, session.node_id, session.networks)
+        networks, left_networks = self._directory.build_deltas(view, session.node_id, session.networks)
         mesh, session.mesh = self._mesh.build_delta(None if session.full else session.mesh)
         self._entries_sent += sum([len(change.entries) + len(change.peers) for change in networks])
         self._entries_sent += 0 if mesh is None else len(mesh.backends) + len(mesh.nodes)
@@ -342,7 +342,7 @@ class AgentSessions:
             else None
         )
         if change is None:
-            if not networks and not left and mesh is None:
+            if not networks and not left_networks and mesh is None:
                 return None
             change = share.build_empty_update()
         if networks:
@@ -354,7 +354,7 @@ class AgentSessions:
             tasks=tuple([AssignedTask(task) for task in change.tasks]),
             removed=change.removed,
             networks=networks,
-            networks_left=left,
+            networks_left=left_networks,
             mesh=mesh,
         )
 

@@ -100,34 +100,34 @@ class Doctor(OperatorApiActor):
         uses the cluster state at the time when the nodes' replies arrive.
         """
         view = await self._read_latest_view()
-        one = find_node(view, request.node) if request.node else None
-        nodes = list(view.nodes()) if one is None else _select_comparison_nodes(one, view.nodes())
+        target_node = find_node(view, request.node) if request.node else None
+        nodes = list(view.nodes()) if target_node is None else _select_comparison_nodes(target_node, view.nodes())
         examined = await self._examine_nodes(view, nodes, sink)
-        ways = await self._probe_connectivity(examined, one, all_pairs=request.all_pairs)
-        findings = await self._evaluate_nodes(view, examined, ways, is_whole_cluster=one is None)
+        connectivity = await self._probe_connectivity(examined, target_node, all_pairs=request.all_pairs)
+        findings = await self._evaluate_nodes(view, examined, connectivity, is_whole_cluster=target_node is None)
         used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
         findings += await self._evaluate_volumes_and_services(view)
         write_s = 0.0
-        if one is None:
+        if target_node is None:
             write_s, problems = await self._measure_commit_latency()
             findings += problems
         else:
-            name = format_node_name(view, one.id)
+            name = format_node_name(view, target_node.id)
             findings = [finding for finding in findings if name in (finding.node, *finding.peers)]
-        count = len(nodes) if one is None else 1
+        count = len(nodes) if target_node is None else 1
         return ExaminationProgress(
-            count, count, tuple(findings), True, ways.tried, ways.all, used.ports, used.names, write_s
+            count, count, tuple(findings), True, connectivity.tried, connectivity.all, used.ports, used.names, write_s
         )
 
     async def _measure_commit_latency(self) -> tuple[float, list[Finding]]:
         """Commit an empty transaction, and return how long it took together with any findings."""
-        began = trio.current_time()
+        started_at = trio.current_time()
         try:
             await self._manager.store.ask(ProposeChanges(((),)), timeout_s=WRITE_TIMEOUT_S)
         except SwarmError as error:
             return 0.0, [Finding(Check.LOG, f"the cluster cannot commit changes: {error.text}", DISK_LOAD_COMMAND)]
-        took_s = trio.current_time() - began
+        took_s = trio.current_time() - started_at
         slow = f"committing a change takes {took_s:.1f} s: a manager's disk or the network between the managers is slow"
         return took_s, [Finding(Check.LOG, slow, DISK_LOAD_COMMAND)] if took_s > SLOW_COMMIT_THRESHOLD_S else []
 
@@ -135,29 +135,29 @@ class Doctor(OperatorApiActor):
         self, view: StoreView, nodes: Sequence[Node], sink: Sink[ExaminationProgress]
     ) -> list[ExaminedNode]:
         """Examine the nodes concurrently, and return the results in the same order."""
-        found: dict[NodeId, ExaminedNode] = {}
+        results: dict[NodeId, ExaminedNode] = {}
         needs_engine = any(service.spec.task.runtime_kind == "docker" for service in view.services())
 
         async def examine_and_record(node: Node) -> None:
             name = format_node_name(view, node.id)
-            found[node.id] = ExaminedNode(
+            results[node.id] = ExaminedNode(
                 node, name, await examine_node(self._manager, node), needs_engine=needs_engine
             )
-            sink.offer(ExaminationProgress(len(found), len(nodes)))
+            sink.offer(ExaminationProgress(len(results), len(nodes)))
 
         await map_concurrently(nodes, examine_and_record, CONCURRENT_NODES_MAX)
-        return mark_locked_managers([found[node.id] for node in nodes])
+        return mark_locked_managers([results[node.id] for node in nodes])
 
     async def _probe_connectivity(
         self, examined_nodes: Sequence[ExaminedNode], target_node: Node | None, *, all_pairs: bool
     ) -> _ConnectivityResults:
         """Have the nodes probe the paths to each other, skipping pairs on the same host."""
-        ends = {each.node.id: each for each in examined_nodes if _can_probe_peers(each)}
-        managers = [id for id, each in ends.items() if each.node.role is Role.MANAGER]
+        ends = {examined.node.id: examined for examined in examined_nodes if _can_probe_peers(examined)}
+        managers = [id for id, examined in ends.items() if examined.node.role is Role.MANAGER]
         planned = select_probe_pairs(
             ends.keys(), managers, self._entropy.new(), all_pairs=all_pairs or target_node is not None
         )
-        found: dict[NodeId, ConnectivityFacts] = {}
+        results: dict[NodeId, ConnectivityFacts] = {}
         tried: dict[NodeId, int] = {}
 
         async def probe_from_node(id: NodeId) -> None:
@@ -167,16 +167,16 @@ class Doctor(OperatorApiActor):
             if others:
                 request = ProbeConnectivity(me.node.number, tuple([_build_probe_peer(me, other) for other in others]))
                 with suppress(SwarmError):  # it replied moments ago; if it is gone, the next examination reports it
-                    found[id] = await send_examiner_request(
+                    results[id] = await send_examiner_request(
                         self._manager, me.node, request, RelayConnectivityProbe(id, request)
                     )
                     tried[id] = len(others)
 
         await map_concurrently(ends, probe_from_node, CONCURRENT_NODES_MAX)
         count = sum(tried.values())
-        machines = Counter(get_node_address(each.node) for each in ends.values())
+        machines = Counter(get_node_address(examined.node) for examined in ends.values())
         apart = count_all_pairs(len(ends)) - sum(map(count_all_pairs, machines.values()))
-        return _ConnectivityResults(found, count, apart if target_node is None else count)
+        return _ConnectivityResults(results, count, apart if target_node is None else count)
 
     async def _evaluate_nodes(
         self,
@@ -194,37 +194,39 @@ class Doctor(OperatorApiActor):
             cluster.settings.autolock,
             find_lease_holders(view),
         )
-        found: list[Finding] = []
+        findings: list[Finding] = []
         if is_whole_cluster:
-            found += check_cluster(examined_nodes, _build_member_states(await self._fetch_raft_status()), cluster, now)
+            findings += check_cluster(
+                examined_nodes, _build_member_states(await self._fetch_raft_status()), cluster, now
+            )
         between = check_connectivity(examined_nodes, connectivity.facts, cluster.settings.data_path_port or VXLAN_PORT)
         for count, finding in enumerate(chain(check_manager_ports(examined_nodes), between), 1):
-            found.append(finding)
+            findings.append(finding)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
-        for count, each in enumerate(examined_nodes, 1):
-            found += check_node(each, norm)
+        for count, examined in enumerate(examined_nodes, 1):
+            findings += check_node(examined, norm)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
-        return found
+        return findings
 
     async def _evaluate_volumes_and_services(self, view: StoreView) -> list[Finding]:
         """Return the findings for volumes, followed by those for services. The store may change at each checkpoint."""
-        found: list[Finding] = []
+        findings: list[Finding] = []
         troubled: set[str] = set()
         volumes: list[Volume | CsiVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
         for count, volume in enumerate(volumes, 1):
-            if own := check_volume(view, volume, self._clock.now()):
-                found += own
+            if volume_findings := check_volume(view, volume, self._clock.now()):
+                findings += volume_findings
                 troubled.add(volume.id)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         for count, service in enumerate(list(view.services()), 1):
-            found += check_waiting_tasks(view, service, troubled, self._clock.now())
-            found += find_excess_privileges(view, service)
+            findings += check_waiting_tasks(view, service, troubled, self._clock.now())
+            findings += find_excess_privileges(view, service)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
-        return found
+        return findings
 
 
 def _select_comparison_nodes(target_node: Node, nodes: Collection[Node]) -> list[Node]:
@@ -255,6 +257,12 @@ def _build_probe_peer(source: ExaminedNode, other: ExaminedNode) -> ProbePeer:
 
 def _build_member_states(raft: RaftStatusView) -> list[MemberState]:
     return [
-        MemberState(one.node_id, one.reachable, one.leader, one.learner, max(0, raft.last_index - one.match_index))
-        for one in raft.members
+        MemberState(
+            member.node_id,
+            member.reachable,
+            member.leader,
+            member.learner,
+            max(0, raft.last_index - member.match_index),
+        )
+        for member in raft.members
     ]

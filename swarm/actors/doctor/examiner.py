@@ -102,7 +102,7 @@ class Examiner(Actor):
     def record_locked_manager(self, message: ReportManagerLocked, _turn: Turn[None]) -> None:
         """Record that a manager is unresponsive because it is locked."""
         since = trio.current_time() - LOCKED_NOTICE_TTL_S
-        self._locked = {id: at for id, at in self._locked.items() if at > since}
+        self._locked = {id: reported_at for id, reported_at in self._locked.items() if reported_at > since}
         if is_id(message.node_id) and (len(self._locked) < LOCKED_NOTICES_MAX or message.node_id in self._locked):
             self._locked[message.node_id] = trio.current_time()
 
@@ -129,7 +129,9 @@ class Examiner(Actor):
             certificate_until=Instant(validity.not_after),
             machine=machine,
             managers=tuple([ManagerReachability(address, problem) for address, problem in sorted(reached.items())]),
-            locked=tuple([one.node_id for one in status.members if self._locked.get(one.node_id, since) > since]),
+            locked=tuple(
+                [member.node_id for member in status.members if self._locked.get(member.node_id, since) > since]
+            ),
         )
 
     async def _probe_manager(self, address: str, results: dict[str, str]) -> None:
@@ -157,25 +159,25 @@ class Examiner(Actor):
             unheard = await self._find_unresponsive_peers(rest)
         sizes.update({id: size - VXLAN_OVERHEAD_BYTES for id, size in inside.items() if size})
         unencrypted, stuck = self._underlay.list_unreachable()
-        asked = [partner.node_id for partner in request.partners]
+        peer_ids = [partner.node_id for partner in request.partners]
         return ConnectivityFacts(
-            unencrypted=tuple([id for id in asked if id in unencrypted]),
-            stuck=tuple([id for id in asked if id in stuck]),
+            unencrypted=tuple([id for id in peer_ids if id in unencrypted]),
+            stuck=tuple([id for id in peer_ids if id in stuck]),
             silent=(*[id for id, size in sizes.items() if not size], *unheard),
             short=tuple([PathSizeLimit(id, size) for id, size in sizes.items() if 0 < size < max(PROBE_SIZES_BYTES)]),
         )
 
     async def _find_unresponsive_peers(self, peers: Iterable[ProbePeer]) -> list[NodeId]:
         """Return the peers whose gateway does not respond on the network that they share with this node."""
-        found: list[NodeId] = []
+        unresponsive: list[NodeId] = []
         on: defaultdict[int, dict[NodeNumber, NodeId]] = defaultdict(dict)
         for partner in peers:
             if partner.network:
                 on[partner.network][partner.number] = partner.node_id
         for network, nodes in on.items():
             answering = await self._node.ports.probe_gateways(network, nodes)
-            found += [id for number, id in nodes.items() if answering is not None and number not in answering]
-        return found
+            unresponsive += [id for number, id in nodes.items() if answering is not None and number not in answering]
+        return unresponsive
 
     async def _probe_packet_sizes(self, addresses: Mapping[str, NodeId], sizes: Sequence[int]) -> dict[NodeId, int]:
         """Return a mapping from each node to the size of the largest packet that it replied to, or to 0 if the node did
@@ -238,14 +240,14 @@ async def map_concurrently(
     items: Iterable[T], function: Callable[[T], Awaitable[R]], concurrency: int = CONCURRENT_PROBES_MAX
 ) -> tuple[R, ...]:
     """Call `function` for each item, at most `concurrency` at a time, and return the results in order."""
-    found: dict[int, R] = {}
+    results: dict[int, R] = {}
     limiter = trio.CapacityLimiter(concurrency)
 
     async def process_item(index: int, item: T) -> None:
         async with limiter:
-            found[index] = await function(item)
+            results[index] = await function(item)
 
     async with trio.open_nursery() as nursery:
         for index, item in enumerate(items):
             nursery.start_soon(process_item, index, item)
-    return tuple([found[index] for index in sorted(found)])
+    return tuple([results[index] for index in sorted(results)])

@@ -91,9 +91,9 @@ def _iter_routes(
     manager: ManagerContext, node: Node, request: Request[R], relay_request: Request[R]
 ) -> Iterator[tuple[Ref, Request[R]]]:
     """Yield the direct link to the node if there is one, and otherwise each manager that may have a link to it."""
-    own = manager.node.find_actor(node.id, EXAMINER_ACTOR_NAME)
-    if own is not None:
-        yield own, request
+    examiner = manager.node.find_actor(node.id, EXAMINER_ACTOR_NAME)
+    if examiner is not None:
+        yield examiner, request
         return
     for other in manager.list_manager_actors(EXAMINER_ACTOR_NAME):
         yield other, relay_request

@@ -90,14 +90,14 @@ async def run_service_probes(
     transfers = plan_transfer_probes(
         everyone, {examined_node.node.id: examined_node.node.description.images_port for examined_node in answered}
     )
-    found: dict[NodeId, ServiceProbes] = {}
+    results: dict[NodeId, ServiceProbes] = {}
 
     async def probe_from_node(examined_node: ExaminedNode) -> None:
         networks = (
             examined_node.answer.facts.machine.networks if isinstance(examined_node.answer, TimedNodeFacts) else ()
         )
-        known = [ServiceDnsName(number, name) for number in networks for name in running.names.get(number, ())]
-        by_text = {f"{each.network} {each.name}": each for each in known}
+        candidates = [ServiceDnsName(number, name) for number in networks for name in running.names.get(number, ())]
+        by_text = {f"{dns_name.network} {dns_name.name}": dns_name for dns_name in candidates}
         names = tuple([by_text[text] for text in sample_by_seed([*by_text], seed, PROBED_NAMES_MAX)])
         pulled = tuple(running.images) if images and "docker" in examined_node.node.description.executors else ()
         published, others = to_try.get(examined_node.node.id, ()), transfers.get(examined_node.node.id, ())
@@ -107,16 +107,16 @@ async def run_service_probes(
                 facts: ServiceFacts = await send_examiner_request(
                     manager, examined_node.node, request, RelayServiceProbe(examined_node.node.id, request)
                 )
-                found[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
+                results[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
 
     await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)
     findings = [
         *check_rejected_tasks(examined_nodes, running.refused),
-        *check_services(examined_nodes, found, list(running.ports.values())),
+        *check_services(examined_nodes, results, list(running.ports.values())),
     ]
-    tried: Iterable[ProbeEndpoint] = (door for each in found.values() for door in each.doors)
+    tried: Iterable[ProbeEndpoint] = (endpoint for probes in results.values() for endpoint in probes.doors)
     return ServiceProbeSummary(
-        findings, len({door.port for door in tried}), sum(len(each.names) for each in found.values())
+        findings, len({endpoint.port for endpoint in tried}), sum(len(probes.names) for probes in results.values())
     )
 
 
@@ -124,17 +124,17 @@ async def _collect_probe_targets(view: StoreView, now: Instant) -> ProbeTargets:
     """Scan all services for probe targets. The scan yields to the event loop periodically, so services may change while
     it runs.
     """
-    found = ProbeTargets({}, {}, [], defaultdict(list))
+    targets = ProbeTargets({}, {}, [], defaultdict(list))
     registries: set[str] = set()
     for count, service in enumerate(list(view.services()), 1):
         tasks = view.tasks_of_service(service.id)
         for node, refused in find_rejected_tasks(tasks, service.spec.name, now).items():
-            found.refused[node].append(refused)
+            targets.refused[node].append(refused)
         if any(_is_old_enough_to_probe(task, now) for task in tasks):
-            _add_probe_targets(view, service, found, registries)
+            _add_probe_targets(view, service, targets, registries)
         if count % SERVICES_PER_CHECKPOINT == 0:
             await trio.lowlevel.checkpoint()
-    return found
+    return targets
 
 
 def _is_old_enough_to_probe(task: Task, now: Instant) -> bool:

@@ -68,10 +68,10 @@ class Drills(Actor):
             processes = [task.status.pid for _, task in tasks if task.status.pid]
             self._node.ports.freeze_processes(processes, min(request.seconds, DRILL_DURATION_MAX_S))
             return
-        there = self._node.find_actor(request.node_id, "drills")
-        if there is None:
+        actor = self._node.find_actor(request.node_id, "drills")
+        if actor is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"node {request.node_id} is not connected to this manager")
-        await there.ask(request, timeout_s=REQUEST_TIMEOUT_S)
+        await actor.ask(request, timeout_s=REQUEST_TIMEOUT_S)
 
     # --- running a drill ---------------------------------------------------------------------------------------------
     @handles(StartDrill)
@@ -91,8 +91,8 @@ class Drills(Actor):
         node = view.node(request.node_id)
         if node is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"there is no node {request.node_id}")
-        if why := describe_quorum_loss(view, node):
-            raise SwarmError(ErrorCode.PRECONDITION, why)
+        if reason := describe_quorum_loss(view, node):
+            raise SwarmError(ErrorCode.PRECONDITION, reason)
         if blockers := list_drill_blockers(view):
             text = f"cannot start a drill while the cluster is already degraded: {'; '.join(blockers)}"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "run `swarm doctor` for suggested fixes"})
@@ -137,9 +137,9 @@ class Drills(Actor):
 
     async def _request_freeze(self, manager: ManagerContext, request: FreezeNode) -> None:
         """Send the freeze request to the node, either directly or through the manager that it is connected to."""
-        for there in (self.ref, *manager.list_manager_actors("drills")):
+        for actor in (self.ref, *manager.list_manager_actors("drills")):
             try:
-                return await there.ask(request, timeout_s=REQUEST_TIMEOUT_S)
+                return await actor.ask(request, timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
                 if error.code is not ErrorCode.NOT_FOUND:
                     raise
@@ -188,11 +188,11 @@ class Drills(Actor):
     @handles(GetDrill)
     def handle_get_drill(self, request: GetDrill, turn: Turn[DrillReport]) -> None:
         """Reply with a drill's report, fetching it from another manager if necessary."""
-        found = self._reports.get(request.id)
+        report = self._reports.get(request.id)
         # Do not forward a request that another manager has already forwarded.
-        if found is None and turn.caller.role == PeerRole.MANAGER.value:
+        if report is None and turn.caller.role == PeerRole.MANAGER.value:
             raise SwarmError(ErrorCode.NOT_FOUND, "this manager has no report for that drill")
-        self.answer_in_job(turn, self._find_report, request, found)
+        self.answer_in_job(turn, self._find_report, request, report)
 
     async def _find_report(self, request: GetDrill, local_report: DrillReport | None) -> DrillReport:
         return (

@@ -39,13 +39,18 @@ class BridgeFinder:
 
     async def list_bridges(self, request: HttpRequest) -> Bridges:
         """Return the engine's current bridges for cluster networks. `request` is the client request that is being served."""
-        found = {it["Name"]: it for it in await self._engine.get_json(f"/networks?{_BRIDGE_FILTER_QUERY}") or ()}
+        networks = {
+            network["Name"]: network
+            for network in await self._engine.get_json(f"/networks?{_BRIDGE_FILTER_QUERY}") or ()
+        }
         ids = (
-            await self._fetch_network_ids(request, [it["Labels"][LABEL_NETWORK_NAME] for it in found.values()])
-            if found
+            await self._fetch_network_ids(
+                request, [network["Labels"][LABEL_NETWORK_NAME] for network in networks.values()]
+            )
+            if networks
             else {}
         )
-        self._last_seen = {name: _parse_bridge(it, ids) for name, it in found.items()}
+        self._last_seen = {name: _parse_bridge(network, ids) for name, network in networks.items()}
         return self._last_seen
 
     async def _fetch_network_ids(self, request: HttpRequest, names: list[str]) -> dict[str, str]:
@@ -54,16 +59,24 @@ class BridgeFinder:
         If there is no leader, return the last known IDs. These IDs are still valid, since no network can be created
         without a leader.
         """
-        asked = evolve(request, method="GET", path="/networks", query={"filters": (json.dumps({"name": names}),)})
+        list_request = evolve(
+            request, method="GET", path="/networks", query={"filters": (json.dumps({"name": names}),)}
+        )
         with trio.move_on_after(CLUSTER_TIMEOUT_S) as waiting:
-            ours = await self._cluster(asked)
+            response = await self._cluster(list_request)
         if waiting.cancelled_caught:
-            return {it.network: it.id for it in self._last_seen.values()}
-        return {it["Name"]: it["Id"] for it in parse_json_response(ours)} if isinstance(ours, Response) else {}
+            return {bridge.network: bridge.id for bridge in self._last_seen.values()}
+        return (
+            {network["Name"]: network["Id"] for network in parse_json_response(response)}
+            if isinstance(response, Response)
+            else {}
+        )
 
     async def find_bridge(self, request: HttpRequest, name_or_id: str) -> Bridge | None:
         """Return the bridge of the network that the client named, or None."""
-        return next((it for it in (await self.list_bridges(request)).values() if it.matches(name_or_id)), None)
+        return next(
+            (bridge for bridge in (await self.list_bridges(request)).values() if bridge.matches(name_or_id)), None
+        )
 
     async def forward_translated(self, request: HttpRequest, transform: Callable[[Any, Bridges], Any]) -> HandlerResult:
         """Forward a GET request to the engine, and apply `transform` to the response if it mentions a bridge.
@@ -81,8 +94,8 @@ class BridgeFinder:
         """Return the request target for the engine, with network filters translated to bridge names."""
         filters = request.get_query_value("filters")
         if "network" in filters:
-            known = translate_filters(parse_any_filters(filters).values, await self.list_bridges(request))
-            query = {**request.query, "filters": (json.dumps(known),)}
+            translated = translate_filters(parse_any_filters(filters).values, await self.list_bridges(request))
+            query = {**request.query, "filters": (json.dumps(translated),)}
             path = request.target.partition("?")[0]
             request = evolve(request, target=f"{path}?{urlencode(query, doseq=True)}")
         return await self._engine.negotiate_target(request)

@@ -38,7 +38,7 @@ class ContainerNetworkHandlers:
     async def list_containers(self, request: HttpRequest) -> HandlerResult:
         """List the engine's containers that match the filters, showing cluster network names instead of bridge names."""
         return await self._bridges.forward_translated(
-            request, lambda found, bridges: [translate_container(it, bridges) for it in found]
+            request, lambda containers, bridges: [translate_container(container, bridges) for container in containers]
         )
 
     async def inspect_container(self, request: HttpRequest) -> HandlerResult:
@@ -50,7 +50,9 @@ class ContainerNetworkHandlers:
         def translate_disk_usage(usage_json: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
             return {
                 **usage_json,
-                "Containers": [translate_container(it, bridges) for it in usage_json.get("Containers") or ()],
+                "Containers": [
+                    translate_container(container, bridges) for container in usage_json.get("Containers") or ()
+                ],
             }
 
         return await self._bridges.forward_translated(request, translate_disk_usage)
@@ -93,8 +95,10 @@ class ContainerNetworkHandlers:
         """
         if name in BUILTIN_NETWORKS or name.startswith("container:"):
             return None
-        ours = await self._cluster(evolve(request, method="GET", path=f"/networks/{quote(name, safe='')}", query={}))
-        network = parse_json_response(ours) if isinstance(ours, Response) else {}
+        response = await self._cluster(
+            evolve(request, method="GET", path=f"/networks/{quote(name, safe='')}", query={})
+        )
+        network = parse_json_response(response) if isinstance(response, Response) else {}
         give_up_at = trio.current_time() + (ATTACH_TIMEOUT_S if network.get("Attachable") else 0.0)
         while True:
             bridge = await self._bridges.find_bridge(request, network.get("Id", name))
@@ -142,5 +146,5 @@ def _get_nested_object(config: Mapping[str, Any], key: str) -> dict[str, Any]:
     """Return the JSON object under `key`, or an empty dict if the value is missing or has the wrong type. Reporting a
     wrong type is left to the engine.
     """
-    found = config.get(key)
-    return found if isinstance(found, dict) else {}
+    value = config.get(key)
+    return value if isinstance(value, dict) else {}

@@ -117,18 +117,20 @@ class ApiDispatcher:
             if isinstance(recorded, HttpRejection):
                 return recorded
             request = recorded
-        if self._forward_remote is not None and (theirs := await self._forward_remote(request)) is not None:
-            return theirs
-        found = self._shared_routes.find(request)
-        if isinstance(found, HttpRejection):
+        if self._forward_remote is not None and (response := await self._forward_remote(request)) is not None:
+            return response
+        route_match = self._shared_routes.find(request)
+        if isinstance(route_match, HttpRejection):
             body = request.body.data if isinstance(request.body, BufferedBody) else None
             return await self._engine.hand_over(request, body)
-        return await _call_handler(found)
+        return await _call_handler(route_match)
 
     async def dispatch_to_cluster(self, request: HttpRequest) -> HandlerResult:
         """Handle the request with the cluster's routes only."""
-        found = self._cluster().find(request)
-        return self._unknown_route_response if isinstance(found, HttpRejection) else await _call_handler(found)
+        route_match = self._cluster().find(request)
+        return (
+            self._unknown_route_response if isinstance(route_match, HttpRejection) else await _call_handler(route_match)
+        )
 
     async def _dispatch_to_cluster_unless_shadowed(self, request: HttpRequest) -> HandlerResult:
         """Handle the request like `dispatch_to_cluster`, but respond with 404 if an engine network has exactly the given name.
@@ -144,15 +146,21 @@ class ApiDispatcher:
 
     async def _is_shadowed_by_engine(self, name: str, request: HttpRequest) -> bool:
         path = f"/networks/{quote(name, safe='')}"
-        ours = await self.dispatch_to_cluster(evolve(request, method="GET", path=path, query={}))
-        if isinstance(ours, Response):
-            shown = parse_json_response(ours)
-            if name == shown["Id"] or name.casefold() == shown["Name"].casefold():
+        cluster_result = await self.dispatch_to_cluster(evolve(request, method="GET", path=path, query={}))
+        if isinstance(cluster_result, Response):
+            cluster_network = parse_json_response(cluster_result)
+            if name == cluster_network["Id"] or name.casefold() == cluster_network["Name"].casefold():
                 return False
-        elif not isinstance(ours, HttpRejection) or ours.status != 400:  # 400 means an ambiguous ID prefix
+        elif (
+            not isinstance(cluster_result, HttpRejection) or cluster_result.status != 400
+        ):  # 400 means an ambiguous ID prefix
             return False
-        found = await self._engine.get_json(path)
-        return found is not None and found["Name"] == name and LABEL_NETWORK_NUMBER not in (found.get("Labels") or {})
+        engine_network = await self._engine.get_json(path)
+        return (
+            engine_network is not None
+            and engine_network["Name"] == name
+            and LABEL_NETWORK_NUMBER not in (engine_network.get("Labels") or {})
+        )
 
 
 async def _call_handler(route_match: RouteMatch) -> HandlerResult:

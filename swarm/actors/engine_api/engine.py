@@ -73,8 +73,8 @@ class EngineResponse:
     @property
     def response(self) -> Response:
         """The response to send to the client, without hop-by-hop headers."""
-        kept = tuple((name, value) for name, value in self.headers if name.lower() not in HOP_BY_HOP_HEADERS)
-        return Response(self.status, kept, self.body)
+        headers = tuple((name, value) for name, value in self.headers if name.lower() not in HOP_BY_HOP_HEADERS)
+        return Response(self.status, headers, self.body)
 
 
 class EngineBackend:
@@ -141,10 +141,10 @@ class EngineBackend:
         if isinstance(body, HttpRejection):
             return body
         try:
-            asked = json.loads(body or b"{}")
+            body_json = json.loads(body or b"{}")
         except (ValueError, RecursionError):
-            asked = None  # let the engine report the malformed body
-        if isinstance(asked, dict) and is_cluster_request(asked):
+            body_json = None  # let the engine report the malformed body
+        if isinstance(body_json, dict) and is_cluster_request(body_json):
             return await cluster_handler(evolve(request, body=BufferedBody(body)))
         return await self.hand_over(request, body)
 

@@ -101,15 +101,15 @@ class DockerApi:
         self._dispatcher.set_routes(
             routes, get_swarm_state, unknown_route_response, extra_routes, forward_remote, audit_request
         )
-        wanted = dict.fromkeys(socket_configs)
-        for place in self._sockets.keys() - wanted.keys():
-            await self._listeners.close(self._sockets.pop(place))
-        for place in wanted:
-            if place not in self._sockets:
-                self._sockets[place] = ServedSocket(partial(self._open_socket, place))
-                await self._listeners.open(self._sockets[place])
+        configs = dict.fromkeys(socket_configs)
+        for config in self._sockets.keys() - configs.keys():
+            await self._listeners.close(self._sockets.pop(config))
+        for config in configs:
+            if config not in self._sockets:
+                self._sockets[config] = ServedSocket(partial(self._open_socket, config))
+                await self._listeners.open(self._sockets[config])
         self._notify_handlers_changed()
-        return next((self._sockets[place].failure for place in wanted), None)
+        return next((self._sockets[config].failure for config in configs), None)
 
     async def close(self) -> None:
         """Close the sockets once the pending responses are sent."""
@@ -164,9 +164,9 @@ async def serve_cluster_api(
     the node runs without the API until the socket can be opened.
     """
     file = node.file
-    places = choose_host_socket(node.state, file.docker_socket, file.docker_group)
-    if places and file.serves_containers:
-        places += (SocketConfig(str(node.state.path(CONTAINERS_SOCKET)), in_containers=True),)
+    socket_configs = choose_host_socket(node.state, file.docker_socket, file.docker_group)
+    if socket_configs and file.serves_containers:
+        socket_configs += (SocketConfig(str(node.state.path(CONTAINERS_SOCKET)), in_containers=True),)
 
     def get_swarm_state() -> str:
         return "active/manager" if node.router.me.role is PeerRole.MANAGER else "active/worker"
@@ -175,7 +175,7 @@ async def serve_cluster_api(
     elsewhere = RemoteContainers(api.cluster, api.engine)
     record = partial(record_engine_request, elsewhere, api.cluster)
     failure = await api.serve_routes(
-        places,
+        socket_configs,
         build_cluster_routes(api.cluster),
         get_swarm_state,
         extra_routes=extra_routes,

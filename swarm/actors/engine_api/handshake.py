@@ -53,16 +53,16 @@ class HandshakeHandlers:
 
     async def ping(self, request: HttpRequest) -> HandlerResult:
         """Advertise the highest API version that both the cluster and the engine support."""
-        asked = await self._engine.ask("GET", "/_ping")
-        builder = "" if isinstance(asked, HttpRejection) else asked.get_header("Builder-Version")
+        response = await self._engine.ask("GET", "/_ping")
+        builder = "" if isinstance(response, HttpRejection) else response.get_header("Builder-Version")
         state = ("Swarm", self._get_swarm_state())
         extra = (("Builder-Version", builder), state) if builder else (state,)
         return text_response("OK").copy_with_headers(*PING_HEADERS, *extra)
 
     async def get_version(self, request: HttpRequest) -> HandlerResult:
         """Return the engine's version information, with the API version range narrowed to what is served here."""
-        asked = await self._engine.ask("GET", "/version")
-        about: dict[str, Any] = {} if isinstance(asked, HttpRejection) else asked.value or {}
+        response = await self._engine.ask("GET", "/version")
+        about: dict[str, Any] = {} if isinstance(response, HttpRejection) else response.value or {}
         about.setdefault("Version", PRODUCT_VERSION)
         about.setdefault("Os", "linux")
         about.setdefault("Arch", GO_ARCHITECTURES.get(get_architecture(), get_architecture()))

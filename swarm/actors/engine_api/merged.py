@@ -77,36 +77,38 @@ class MergedResponseHandlers:
 
     async def _try_cluster_then_engine(self, request: HttpRequest, body: bytes | None = None) -> HandlerResult:
         """Return the cluster's response, or the engine's if the cluster has no such object. For `body`, see `hand_over`."""
-        ours = await self._cluster(request if body is None else evolve(request, body=BufferedBody(body)))
-        if not isinstance(ours, HttpRejection) or ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
-            return ours
-        theirs = await self._engine.hand_over(request, body)
-        return ours if theirs is NO_ENGINE_REJECTION else theirs
+        cluster_result = await self._cluster(request if body is None else evolve(request, body=BufferedBody(body)))
+        if not isinstance(cluster_result, HttpRejection) or cluster_result.status not in ENGINE_FALLBACK_HTTP_STATUSES:
+            return cluster_result
+        engine_result = await self._engine.hand_over(request, body)
+        return cluster_result if engine_result is NO_ENGINE_REJECTION else engine_result
 
     async def get_info(self, request: HttpRequest) -> HandlerResult:
         """Return the engine's `/info` response, with its `Swarm` section replaced by the cluster's."""
-        ours, theirs = await self._cluster(request), await self._query_engine(request)
-        if not isinstance(theirs, EngineResponse) or theirs.status != 200:
-            return ours
-        if not isinstance(ours, Response):
-            return theirs.response
-        return json_response({**theirs.value, **parse_json_response(ours)})
+        cluster_result, engine_result = await self._cluster(request), await self._query_engine(request)
+        if not isinstance(engine_result, EngineResponse) or engine_result.status != 200:
+            return cluster_result
+        if not isinstance(cluster_result, Response):
+            return engine_result.response
+        return json_response({**engine_result.value, **parse_json_response(cluster_result)})
 
     # --- networks --------------------------------------------------------------------------------------------------
     async def list_networks(self, request: HttpRequest) -> HandlerResult:
         """List the cluster's networks, followed by the engine's own."""
-        ours = await self._cluster(request)
-        if isinstance(ours, HttpRejection) and ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
-            return ours
-        if not isinstance(ours, Response):
-            return await self._list_networks_on_worker(request, ours)
-        theirs = await self._query_engine(request)
-        if isinstance(theirs, HttpRejection):
-            return ours if theirs is NO_ENGINE_REJECTION else theirs
-        if theirs.status != 200:
-            return theirs.response
-        own = [network for network in theirs.value if not _get_labels(network).get(LABEL_NETWORK_NUMBER)]
-        return json_response([*parse_json_response(ours), *own])
+        cluster_result = await self._cluster(request)
+        if isinstance(cluster_result, HttpRejection) and cluster_result.status not in ENGINE_FALLBACK_HTTP_STATUSES:
+            return cluster_result
+        if not isinstance(cluster_result, Response):
+            return await self._list_networks_on_worker(request, cluster_result)
+        engine_result = await self._query_engine(request)
+        if isinstance(engine_result, HttpRejection):
+            return cluster_result if engine_result is NO_ENGINE_REJECTION else engine_result
+        if engine_result.status != 200:
+            return engine_result.response
+        local_networks = [
+            network for network in engine_result.value if not _get_labels(network).get(LABEL_NETWORK_NUMBER)
+        ]
+        return json_response([*parse_json_response(cluster_result), *local_networks])
 
     async def _list_networks_on_worker(self, request: HttpRequest, cluster_result: HandlerResult) -> HandlerResult:
         """List the engine's networks on a worker. Filters on translated fields are applied here, not by the engine."""
@@ -116,58 +118,62 @@ class MergedResponseHandlers:
             for key, values in filters.values.items()
             if key not in TRANSLATED_NETWORK_FILTERS
         }
-        theirs = await self._query_engine(_replace_filters(request, others))
-        if isinstance(theirs, HttpRejection):
-            return cluster_result if theirs is NO_ENGINE_REJECTION else theirs
-        if theirs.status != 200:
-            return theirs.response
-        found = [
-            it
-            for it in map(present_as_overlay, theirs.value)
-            if filters.matches_regex("id", it["Id"])
-            and filters.matches_regex("name", it["Name"])
-            and filters.matches_any("driver", it.get("Driver", "").__eq__)
-            and filters.matches_any("scope", it.get("Scope", "").__eq__)
+        engine_result = await self._query_engine(_replace_filters(request, others))
+        if isinstance(engine_result, HttpRejection):
+            return cluster_result if engine_result is NO_ENGINE_REJECTION else engine_result
+        if engine_result.status != 200:
+            return engine_result.response
+        networks = [
+            network
+            for network in map(present_as_overlay, engine_result.value)
+            if filters.matches_regex("id", network["Id"])
+            and filters.matches_regex("name", network["Name"])
+            and filters.matches_any("driver", network.get("Driver", "").__eq__)
+            and filters.matches_any("scope", network.get("Scope", "").__eq__)
         ]
-        return json_response(found)
+        return json_response(networks)
 
     async def inspect_network(self, request: HttpRequest) -> HandlerResult:
         """Return the requested cluster network, including its containers on this node. If there is no such cluster
         network, return the engine's network instead.
         """
-        ours = await self._cluster(request)
-        if isinstance(ours, Response):
-            return await self._add_local_containers(request, parse_json_response(ours))
-        if not isinstance(ours, HttpRejection) or ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
-            return ours
+        cluster_result = await self._cluster(request)
+        if isinstance(cluster_result, Response):
+            return await self._add_local_containers(request, parse_json_response(cluster_result))
+        if not isinstance(cluster_result, HttpRejection) or cluster_result.status not in ENGINE_FALLBACK_HTTP_STATUSES:
+            return cluster_result
         # The cluster does not know this name, but it may be the name or ID of a cluster network's bridge.
         bridge = await self._bridges.find_bridge(request, unquote(request.path.rpartition("/")[2]))
         if bridge is None:
-            theirs = await self._query_engine(request)
+            engine_result = await self._query_engine(request)
             return (
-                (ours if theirs is NO_ENGINE_REJECTION else theirs)
-                if isinstance(theirs, HttpRejection)
-                else theirs.response
+                (cluster_result if engine_result is NO_ENGINE_REJECTION else engine_result)
+                if isinstance(engine_result, HttpRejection)
+                else engine_result.response
             )
-        ours = await self._cluster(evolve(request, path=f"/networks/{quote(bridge.network, safe='')}"))
-        if isinstance(ours, Response):
-            return await self._add_local_containers(request, parse_json_response(ours))
+        cluster_result = await self._cluster(evolve(request, path=f"/networks/{quote(bridge.network, safe='')}"))
+        if isinstance(cluster_result, Response):
+            return await self._add_local_containers(request, parse_json_response(cluster_result))
         # A worker cannot ask the cluster, so it describes the network from the bridge.
-        theirs = await self._engine.ask("GET", f"/networks/{bridge.name}")
-        if not isinstance(theirs, EngineResponse):
-            return theirs
-        return json_response(present_as_overlay(theirs.value)) if theirs.status == 200 else theirs.response
+        engine_result = await self._engine.ask("GET", f"/networks/{bridge.name}")
+        if not isinstance(engine_result, EngineResponse):
+            return engine_result
+        return (
+            json_response(present_as_overlay(engine_result.value))
+            if engine_result.status == 200
+            else engine_result.response
+        )
 
     async def _add_local_containers(self, request: HttpRequest, network: dict[str, Any]) -> HandlerResult:
         bridge = await self._bridges.find_bridge(request, network["Id"])
-        if bridge is not None and (theirs := await self._engine.get_json(f"/networks/{bridge.name}")):
-            network["Containers"] = theirs["Containers"]
+        if bridge is not None and (bridge_json := await self._engine.get_json(f"/networks/{bridge.name}")):
+            network["Containers"] = bridge_json["Containers"]
         return json_response(network)
 
     async def create_network(self, request: HttpRequest) -> HandlerResult:
         """Create an overlay or swarm-scoped network in the cluster, and any other network on the engine."""
         return await self._engine.route_create(
-            request, self._cluster, lambda asked: asked.get("Driver") == "overlay" or asked.get("Scope") == "swarm"
+            request, self._cluster, lambda body: body.get("Driver") == "overlay" or body.get("Scope") == "swarm"
         )
 
     async def remove_network(self, request: HttpRequest) -> HandlerResult:
@@ -175,8 +181,8 @@ class MergedResponseHandlers:
         containers are attached to the network.
         """
         bridge = await self._bridges.find_bridge(request, unquote(request.path.rpartition("/")[2]))
-        if bridge is not None and (found := await self._engine.get_json(f"/networks/{bridge.name}")):
-            names = [it["Name"] for it in found["Containers"].values()]
+        if bridge is not None and (bridge_json := await self._engine.get_json(f"/networks/{bridge.name}")):
+            names = [container["Name"] for container in bridge_json["Containers"].values()]
             if guests := sorted(name for name in names if not is_id(name.rpartition(".")[2])):
                 text = f"network {bridge.network} id {bridge.id} has active endpoints: {', '.join(guests)}"
                 return HttpRejection(403, f"error while removing network: {text}")
@@ -189,38 +195,40 @@ class MergedResponseHandlers:
         therefore cannot be combined with the one that protects the bridges.
         """
         filters = parse_any_filters(request.get_query_value("filters")).values
-        wanted = {key: dict.fromkeys(values, True) for key, values in filters.items()}  # engines refuse mixed forms
+        engine_filters = {
+            key: dict.fromkeys(values, True) for key, values in filters.items()
+        }  # engines refuse mixed forms
         bridges = await self._bridges.list_bridges(request)
-        if not wanted.get("label!"):
-            wanted["label!"] = {LABEL_NETWORK_NUMBER: True}
+        if not engine_filters.get("label!"):
+            engine_filters["label!"] = {LABEL_NETWORK_NUMBER: True}
         elif bridges:
             return UNSAFE_PRUNE_FILTER_REJECTION
-        theirs = await self._query_engine(_replace_filters(request, wanted))
-        if isinstance(theirs, EngineResponse) and theirs.status != 200:
-            return theirs.response
+        engine_result = await self._query_engine(_replace_filters(request, engine_filters))
+        if isinstance(engine_result, EngineResponse) and engine_result.status != 200:
+            return engine_result.response
         used = []
         for bridge in bridges.values():
-            found = await self._engine.get_json(f"/networks/{bridge.name}")
-            if found is None or found["Containers"]:
+            bridge_json = await self._engine.get_json(f"/networks/{bridge.name}")
+            if bridge_json is None or bridge_json["Containers"]:
                 used.append(bridge.network)
-        ours = await self._cluster(evolve(request, query={**request.query, "used": tuple(used)}))
-        if not isinstance(ours, Response):
-            return theirs.response if isinstance(theirs, EngineResponse) else ours
-        removed = theirs.value.get("NetworksDeleted") or [] if isinstance(theirs, EngineResponse) else []
-        return json_response({"NetworksDeleted": [*parse_json_response(ours)["NetworksDeleted"], *removed]})
+        cluster_result = await self._cluster(evolve(request, query={**request.query, "used": tuple(used)}))
+        if not isinstance(cluster_result, Response):
+            return engine_result.response if isinstance(engine_result, EngineResponse) else cluster_result
+        removed = engine_result.value.get("NetworksDeleted") or [] if isinstance(engine_result, EngineResponse) else []
+        return json_response({"NetworksDeleted": [*parse_json_response(cluster_result)["NetworksDeleted"], *removed]})
 
     # --- volumes ---------------------------------------------------------------------------------------------------
     async def list_volumes(self, request: HttpRequest) -> HandlerResult:
         """List the engine's volumes, followed by the cluster's CSI volumes."""
-        ours = await self._cluster(request)
-        theirs = await self._engine.ask("GET", await self._engine.negotiate_target(request))
-        if not isinstance(theirs, EngineResponse):
-            return ours if theirs is NO_ENGINE_REJECTION else theirs
-        if theirs.status != 200 or not isinstance(ours, Response):
-            return theirs.response
-        found: dict[str, Any] = theirs.value
+        cluster_result = await self._cluster(request)
+        engine_result = await self._engine.ask("GET", await self._engine.negotiate_target(request))
+        if not isinstance(engine_result, EngineResponse):
+            return cluster_result if engine_result is NO_ENGINE_REJECTION else engine_result
+        if engine_result.status != 200 or not isinstance(cluster_result, Response):
+            return engine_result.response
+        listing: dict[str, Any] = engine_result.value
         return json_response(
-            {**found, "Volumes": [*(found.get("Volumes") or ()), *parse_json_response(ours)["Volumes"]]}
+            {**listing, "Volumes": [*(listing.get("Volumes") or ()), *parse_json_response(cluster_result)["Volumes"]]}
         )
 
     async def create_volume(self, request: HttpRequest) -> HandlerResult:
@@ -228,7 +236,7 @@ class MergedResponseHandlers:
         engine.
         """
         return await self._engine.route_create(
-            request, self._cluster, lambda asked: asked.get(CLUSTER_VOLUME_SPEC_KEY) is not None
+            request, self._cluster, lambda body: body.get(CLUSTER_VOLUME_SPEC_KEY) is not None
         )
 
     async def handle_volume(self, request: HttpRequest) -> HandlerResult:
@@ -242,15 +250,23 @@ class MergedResponseHandlers:
 
         Cluster events are included whenever this node is a manager.
         """
-        ours = await self._cluster(request)
-        theirs = await self._engine.open("GET", await self._bridges.translate_target(request))
-        if isinstance(theirs, HttpRejection):
-            return theirs if isinstance(ours, HttpRejection) and theirs is not NO_ENGINE_REJECTION else ours
-        if theirs.status != 200 or (
-            isinstance(ours, HttpRejection) and ours.status not in ENGINE_FALLBACK_HTTP_STATUSES
+        cluster_result = await self._cluster(request)
+        engine_result = await self._engine.open("GET", await self._bridges.translate_target(request))
+        if isinstance(engine_result, HttpRejection):
+            return (
+                engine_result
+                if isinstance(cluster_result, HttpRejection) and engine_result is not NO_ENGINE_REJECTION
+                else cluster_result
+            )
+        if engine_result.status != 200 or (
+            isinstance(cluster_result, HttpRejection) and cluster_result.status not in ENGINE_FALLBACK_HTTP_STATUSES
         ):
-            return theirs
-        return Response(200, (("Content-Type", JSON_CONTENT_TYPE),), self._merge_event_streams(request, ours, theirs))
+            return engine_result
+        return Response(
+            200,
+            (("Content-Type", JSON_CONTENT_TYPE),),
+            self._merge_event_streams(request, cluster_result, engine_result),
+        )
 
     async def _merge_event_streams(
         self, request: HttpRequest, cluster_result: HandlerResult, engine_response: Response

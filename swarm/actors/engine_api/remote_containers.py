@@ -102,19 +102,19 @@ class RemoteContainers:
         if manager is None:
             return None
         view = manager.view()
-        found = await run_in_slices(_find_task_by_container_id(view, name))
-        if found is None and "." in name:
+        task = await run_in_slices(_find_task_by_container_id(view, name))
+        if task is None and "." in name:
             try:
-                found = resolve_exec_task(view, name, manager.node_id)
+                task = resolve_exec_task(view, name, manager.node_id)
             except SwarmError:
                 return None
-        return found if found is not None and can_exec(found) and len(found.status.handle) == 64 else None
+        return task if task is not None and can_exec(task) and len(task.status.handle) == 64 else None
 
 
 def retarget_request(request: HttpRequest, task: Task) -> HttpRequest:
     """Return the request rewritten to address this task's container by its full ID."""
-    place = f"/containers/{task.status.handle}/{request.path.rpartition('/')[2]}"
-    return evolve(request, path=place, target=request.target.replace(request.path, place, 1))
+    path = f"/containers/{task.status.handle}/{request.path.rpartition('/')[2]}"
+    return evolve(request, path=path, target=request.target.replace(request.path, path, 1))
 
 
 def _find_task_by_container_id(view: StoreView, name: str) -> Slices[Task | None]:

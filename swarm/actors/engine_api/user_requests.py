@@ -63,7 +63,7 @@ def _parse_ps_arguments(text: str) -> str:
 
 def _parse_filters(text: str) -> str:
     values = parse_any_filters(text).values
-    return json.dumps({key: dict.fromkeys(wanted, True) for key, wanted in values.items()})
+    return json.dumps({key: dict.fromkeys(terms, True) for key, terms in values.items()})
 
 
 _parse_timestamp = _make_pattern_parser(r"(-?[0-9]{1,19}(\.[0-9]{1,19})?)?", "a Unix timestamp")
@@ -186,10 +186,10 @@ def rebuild_request(
     Raise INVALID if a parameter is malformed, or DENIED if a parameter is restricted to admins.
     """
     path = pattern.replace("{id}", quote(name, safe="")).replace("{name...}", quote(name, safe="/:@"))
-    known = _QUERY_PARSERS.get(pattern, {})
+    parsers = _QUERY_PARSERS.get(pattern, {})
     query = {
         key: _parse_field(key, parser, request.get_query_value(key))
-        for key, parser in known.items()
+        for key, parser in parsers.items()
         if key in request.query
     }
     prefix = "" if request.version is None else f"/v{format_api_version(request.version)}"

@@ -137,8 +137,8 @@ class ExecRelay(Actor):
         if manager is not None:
             self._record_exec(task, request.wanted, caller)
         inbox = request.inbox if caller.role == PeerRole.LOCAL.value else ""
-        there = RunExecOnNode(task.node_id, task.id, request.wanted, request.session)
-        await self._run_or_relay(there, caller, sink, inbox)
+        node_request = RunExecOnNode(task.node_id, task.id, request.wanted, request.session)
+        await self._run_or_relay(node_request, caller, sink, inbox)
 
     async def _run_or_relay(
         self, request: RunExecOnNode, caller: Caller, sink: Sink[ExecOutput], inbox: str | None = None
@@ -161,8 +161,8 @@ class ExecRelay(Actor):
             async with self._open_input(request.session, caller) as typed:
                 self._inputs[onwards.session] = typed
                 try:
-                    for there in routes:
-                        if await _relay_output(there, onwards, sink):
+                    for next_hop in routes:
+                        if await _relay_output(next_hop, onwards, sink):
                             return None
                 finally:
                     self._inputs.pop(onwards.session, None)
@@ -179,16 +179,16 @@ class ExecRelay(Actor):
         return await agent.ask(request, timeout_s=AGENT_TIMEOUT_S)
 
     def _open_input(self, session: str, caller: Caller) -> AbstractAsyncContextManager[Inlet[ExecInput]]:
-        there = self.ref if caller.reach is None else caller.reach("exec")
-        return there.stream(ReadExecInput(session), window=STREAM_WINDOW_CHUNKS)
+        actor = self.ref if caller.reach is None else caller.reach("exec")
+        return actor.stream(ReadExecInput(session), window=STREAM_WINDOW_CHUNKS)
 
     def _iter_next_hops(self, node_id: NodeId, *, is_first: bool) -> Iterator[Ref]:
         """Yield the `exec` actors through which the target node may be reached. If the target node is connected to this
         node, yield only its actor. Otherwise, on the first hop only, yield the actor of every other manager.
         """
-        there = self._node.find_actor(node_id, "exec")
-        if there is not None:
-            yield there
+        actor = self._node.find_actor(node_id, "exec")
+        if actor is not None:
+            yield actor
         elif is_first and (manager := self._find_manager()) is not None:
             yield from manager.list_manager_actors("exec")
 
@@ -213,9 +213,9 @@ class ExecRelay(Actor):
 
     async def _find_local_task(self, name_or_id: str) -> Task:
         """Find a running task on this worker. Raises NOT_FOUND if there is none."""
-        known = await self._send_agent_request(ListLocalTasks())
-        found = find_local_tasks(known, name_or_id, (self._node.node_id, self._node.file.hostname))
-        chosen = select_exec_task(found, self._node.node_id)
+        local_tasks = await self._send_agent_request(ListLocalTasks())
+        matches = find_local_tasks(local_tasks, name_or_id, (self._node.node_id, self._node.file.hostname))
+        chosen = select_exec_task(matches, self._node.node_id)
         if chosen is not None:
             return chosen
         text = f"no task {name_or_id!r} is running on this worker; to reach tasks on other nodes, run the command on a manager"
@@ -234,8 +234,8 @@ class ExecRelay(Actor):
             case _:
                 return
         log.info("exec in task %s: %s", task.id, text)
-        person = caller.node_id if caller.role == PeerRole.PERSON.value else ""
-        self.job(self._submit_exec_record, RecordExec(task.id, text, person))
+        user_name = caller.node_id if caller.role == PeerRole.PERSON.value else ""
+        self.job(self._submit_exec_record, RecordExec(task.id, text, user_name))
 
     async def _submit_exec_record(self, request: RecordExec) -> None:
         try:
@@ -261,23 +261,25 @@ def resolve_exec_task(view: StoreView, name_or_id: str, local_node_id: NodeId) -
         if can_exec(task):
             return task
         if name_or_id.count(".") == 1:  # a slot name, and another task in that slot may still be running
-            slot = [one for one in view.tasks_of_service(task.service_id) if one.slot == task.slot]
-            other = select_exec_task((one for one in slot if task.slot or one.node_id == task.node_id), local_node_id)
+            slot = [candidate for candidate in view.tasks_of_service(task.service_id) if candidate.slot == task.slot]
+            other = select_exec_task(
+                (candidate for candidate in slot if task.slot or candidate.node_id == task.node_id), local_node_id
+            )
             if other is not None:
                 return other
         state = task.status.state.name.lower()
         raise SwarmError(ErrorCode.PRECONDITION, f"task {name_or_id} is not running: its state is {state}") from None
-    found = select_exec_task(view.tasks_of_service(service.id), local_node_id)
-    if found is None:
+    selected = select_exec_task(view.tasks_of_service(service.id), local_node_id)
+    if selected is None:
         name = service.spec.name
         raise SwarmError(ErrorCode.PRECONDITION, f"no task of {name} is running", {"hint": f"swarm svc why {name}"})
-    return found
+    return selected
 
 
 def _get_first_error(errors: BaseExceptionGroup[E]) -> E:
     """Return the first leaf exception of a possibly nested exception group."""
-    found = errors.exceptions[0]
-    return _get_first_error(found) if isinstance(found, BaseExceptionGroup) else found
+    error = errors.exceptions[0]
+    return _get_first_error(error) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def _relay_output(next_hop: Ref, request: RunExecOnNode, sink: Sink[ExecOutput]) -> bool:

@@ -71,8 +71,8 @@ async def dial_remote_engine(node: NodeContext, remote_node_id: NodeId) -> Tunne
         async with AsyncExitStack() as opened:  # clean up if the client is canceled before the tunnel is open
             opened.callback(typed.close)
             await ref.tell(RegisterExecInput(session, typed))
-            wanted = RunExecOnNode(remote_node_id, TaskId(""), EngineConnection(), session)
-            output = await opened.enter_async_context(ref.stream(wanted, window=TUNNEL_WINDOW_CHUNKS))
+            request = RunExecOnNode(remote_node_id, TaskId(""), EngineConnection(), session)
+            output = await opened.enter_async_context(ref.stream(request, window=TUNNEL_WINDOW_CHUNKS))
             assert isinstance(output, StreamBuffer), "expected a local stream, since the exec actor is on this node"
             # The first item confirms that the engine accepted the connection.
             await output.receive()

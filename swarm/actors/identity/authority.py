@@ -168,11 +168,13 @@ class CertificateAuthorityActor(Actor):
             cluster, node = _require_cluster(view), view.node(node_id)
             if node is None or node.certificate_serial != serial:
                 raise SwarmError(ErrorCode.OUT_OF_DATE, "a newer certificate has been issued to this node")
-            if any(each.manager and each.description.version < RETIRED_CERTIFICATES_VERSION for each in view.nodes()):
+            if any(node.manager and node.description.version < RETIRED_CERTIFICATES_VERSION for node in view.nodes()):
                 text = "the old certificates cannot be revoked until every manager has been upgraded"
                 raise SwarmError(ErrorCode.PRECONDITION, text)
-            known = {id: at for id, at in cluster.certificates_since.items() if view.node(NodeId(id)) is not None}
-            group: Transaction = (Update(evolve(cluster, certificates_since={**known, node_id: since})),)
+            cutoffs = {
+                id: cutoff for id, cutoff in cluster.certificates_since.items() if view.node(NodeId(id)) is not None
+            }
+            group: Transaction = (Update(evolve(cluster, certificates_since={**cutoffs, node_id: since})),)
             (result,) = await self._store.ask(ProposeChanges((group,)), timeout_s=STORE_TIMEOUT_S)
             if result is None:
                 return
@@ -263,8 +265,8 @@ class CertificateAuthorityActor(Actor):
 
     async def _read_local_view(self) -> StoreView:
         """Return this manager's current view of the store. No leader is needed."""
-        async with self._store.stream(WatchStore(), window=1) as inlet:
-            return (await inlet.receive()).view
+        async with self._store.stream(WatchStore(), window=1) as store_changes:
+            return (await store_changes.receive()).view
 
     async def _read_latest_view(self) -> StoreView:
         return await self._store.ask(ReadBarrier(), timeout_s=STORE_TIMEOUT_S)

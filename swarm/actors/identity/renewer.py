@@ -254,8 +254,8 @@ class Renewer(Actor):
             and self._renewed_for_generation == vault.lock.generation
             and self._requested is None
         )
-        present = RenewalState(parse_validity(self._credentials.certificate_pem))
-        return is_left and compute_renewal_delay_s(present, self._clock.now(), self._jitter) > 0
+        renewal_state = RenewalState(parse_validity(self._credentials.certificate_pem))
+        return is_left and compute_renewal_delay_s(renewal_state, self._clock.now(), self._jitter) > 0
 
     def _revoke_older_certificates(self) -> None:
         request = RetireCertificates(self._credentials.certificate_pem)

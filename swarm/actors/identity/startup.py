@@ -39,14 +39,14 @@ async def establish_identity(
     progress: ProgressCallback,
 ) -> tuple[NodeIdentity, bool]:
     """Return the node's identity, and whether a new cluster was just bootstrapped."""
-    known = state.node()
-    if config.force_new_cluster and (known is None or not known.raft_id):
+    stored_file = state.node()
+    if config.force_new_cluster and (stored_file is None or not stored_file.raft_id):
         raise SwarmError(
             ErrorCode.PRECONDITION,
             f"{config.state_dir} holds no manager state: --force-new-cluster requires the state directory of a "
             "surviving manager",
         )
-    if known is None:
+    if stored_file is None:
         state.require_new()
         settings = _build_settings(config, ports)
         if config.join is None and config.signers:
@@ -60,11 +60,11 @@ async def establish_identity(
         return await _join(config.join, settings, ports, state, dialer, progress), False
     if config.join is not None:
         state.require_empty()
-    file = _apply_options(config, known)
+    file = _apply_options(config, stored_file)
     # Persist a manager's new address only once it listens there, so that a mistyped or occupied address is not tried again.
-    kept = file if file.role is not Role.MANAGER else _copy_addresses(file, known)
-    if kept != known:
-        state.save_node(kept)
+    file_to_save = file if file.role is not Role.MANAGER else _copy_addresses(file, stored_file)
+    if file_to_save != stored_file:
+        state.save_node(file_to_save)
     return NodeIdentity(file, await _load_credentials(state, file, ports.clock, dialer, progress)), False
 
 

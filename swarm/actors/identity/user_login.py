@@ -94,8 +94,8 @@ def _build_login(name: str, issued: UserCertificate, key: bytes, managers: tuple
         verify_chain(issued.pem, issued.root_pem, clock.now())
     except CertificateError as error:
         raise SwarmError(ErrorCode.PRECONDITION, f"the issued certificate cannot be used: {error}") from None
-    at = compute_renewal_time(parse_validity(issued.pem), 0.5)
-    return UserLogin(name, issued.name, issued.cluster_id, tuple(dict.fromkeys(managers)), at, credentials)
+    renew_at = compute_renewal_time(parse_validity(issued.pem), 0.5)
+    return UserLogin(name, issued.name, issued.cluster_id, tuple(dict.fromkeys(managers)), renew_at, credentials)
 
 
 class _RefusingHandler:

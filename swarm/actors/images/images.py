@@ -132,17 +132,17 @@ class ImagesActor(OperatorApiActor):
             is_theirs = any(image.digest == request.digest for image in node.description.images)
             holders = [
                 api.ImageHolder(
-                    format_node_name(view, one.id), join_address(host, one.description.images_port), is_ready
+                    format_node_name(view, holder.id), join_address(host, holder.description.images_port), is_ready
                 )
-                for one, is_ready in find_image_holders(view, request.digest)
-                if one.id != caller_id and (host := get_node_address(one))
+                for holder, is_ready in find_image_holders(view, request.digest)
+                if holder.id != caller_id and (host := get_node_address(holder))
             ]
-            found = api.ImageHolders(tuple(holders), get_node_address(node), is_theirs)
+            reply = api.ImageHolders(tuple(holders), get_node_address(node), is_theirs)
             if not request.name or not (holders or is_theirs):
-                return found
+                return reply
             image = f"{request.name}@{request.digest}"
             return evolve(
-                found,
+                reply,
                 offered_name=find_substitute_image_name(view, image),
                 may_assign_name=may_assign_image_name(view, image),
             )
@@ -189,12 +189,12 @@ class ImagesActor(OperatorApiActor):
 
         def build_reply(view: StoreView) -> api.RegistryLoginReply:
             file = find_registry_secret(view, request.host)
-            found = decode_registry_login(file)
-            if file is None or found is None:
+            login = decode_registry_login(file)
+            if file is None or login is None:
                 return api.RegistryLoginReply()
             if not may_read_registry_login(view, caller_id, request.host):
                 raise SwarmError(ErrorCode.DENIED, f"no task on this node pulls images from {request.host}")
-            return api.RegistryLoginReply(found.username, found.password, file.created_at)
+            return api.RegistryLoginReply(login.username, login.password, file.created_at)
 
         self._serve_read(turn, False, build_reply)
 
@@ -203,11 +203,11 @@ class ImagesActor(OperatorApiActor):
         """Run the renewal command of a registry's credentials now."""
 
         async def renew() -> None:
-            found = decode_registry_login(find_registry_secret(await self._read_latest_view(), request.host))
-            if found is None or not found.command:
+            login = decode_registry_login(find_registry_secret(await self._read_latest_view(), request.host))
+            if login is None or not login.command:
                 text = f"no credential renewal command is configured for registry {request.host}"
                 raise SwarmError(ErrorCode.NOT_FOUND, text)
-            await self._renew_registry_credentials(request.host, found)
+            await self._renew_registry_credentials(request.host, login)
 
         self.answer_in_job(turn, renew)
 
@@ -259,33 +259,35 @@ class ImagesActor(OperatorApiActor):
     @handles(api.ListImages)
     def list_images(self, request: api.ListImages, turn: Turn[tuple[api.ImageView, ...]]) -> None:
         self._serve_read(
-            turn, False, lambda view: tuple([self._build_image_view(view, one) for one in list_cluster_images(view)])
+            turn,
+            False,
+            lambda view: tuple([self._build_image_view(view, image) for image in list_cluster_images(view)]),
         )
 
     def _build_image_view(self, view: StoreView, image: ClusterImage) -> api.ImageView:
         digest, have = image.image.digest, {node.id for node in image.nodes}
-        trouble = [
+        errors = [
             f"{format_node_name(view, node)}: {text}"
             for (of, node), text in self._errors.items()
             if of == digest and node not in have
         ]
         names = tuple([format_node_name(view, node.id) for node in image.nodes])
-        return api.ImageView(image.image.name, digest, image.image.size_bytes, names, image.services, tuple(trouble))
+        return api.ImageView(image.image.name, digest, image.image.size_bytes, names, image.services, tuple(errors))
 
     @handles(api.SpreadImage)
     def spread_image(self, request: api.SpreadImage, turn: Turn[tuple[str, ...]]) -> None:
         """Tell each selected node that lacks the image to fetch it. By default, all ready nodes are selected."""
 
         def build_reply(view: StoreView) -> tuple[str, ...]:
-            one = next((each for each in list_cluster_images(view) if each.image.digest == request.digest), None)
-            if one is None:
+            image = next((image for image in list_cluster_images(view) if image.image.digest == request.digest), None)
+            if image is None:
                 raise SwarmError(ErrorCode.NOT_FOUND, f"no node has image {request.digest}")
-            have = {node.id for node in one.nodes}
-            wanted = [find_node(view, name) for name in dict.fromkeys(request.nodes)] or [
+            have = {node.id for node in image.nodes}
+            targets = [find_node(view, name) for name in dict.fromkeys(request.nodes)] or [
                 node for node in view.nodes() if node.status.state is NodeState.READY and node.id in self._followers
             ]
-            order = api.ImageInstructions(bring=(f"{one.image.name}@{request.digest}",))
-            for node in wanted:
+            order = api.ImageInstructions(bring=(f"{image.image.name}@{request.digest}",))
+            for node in targets:
                 self._errors.pop((request.digest, node.id), None)
                 if node.id not in have and not self._send_image_instructions(node.id, order):
                     text = (
@@ -293,7 +295,7 @@ class ImagesActor(OperatorApiActor):
                         "no Docker Engine"
                     )
                     raise SwarmError(ErrorCode.PRECONDITION, text)
-            return tuple([format_node_name(view, node.id) for node in wanted])
+            return tuple([format_node_name(view, node.id) for node in targets])
 
         self._serve_read(turn, False, build_reply)
 
@@ -302,7 +304,7 @@ class ImagesActor(OperatorApiActor):
         """Tell all nodes to remove the images. Fails if a service revision needs one of them."""
 
         def build_reply(view: StoreView) -> tuple[api.ImageView, ...]:
-            images, found = list_cluster_images(view), dict[str, ClusterImage]()
+            images, selected = list_cluster_images(view), dict[str, ClusterImage]()
             for text in dict.fromkeys(request.images):
                 meant = [*match_images(images, text)]
                 if not meant:
@@ -315,18 +317,20 @@ class ImagesActor(OperatorApiActor):
                         f"no image {quote_input(text)} has been distributed between nodes",
                         {"hint": hint},
                     )
-                found.update({one.image.digest: one for one in meant})
-            needed = [f"{one.image.name} by {'; '.join(one.services)}" for one in found.values() if one.needs]
+                selected.update({image.image.digest: image for image in meant})
+            needed = [
+                f"{image.image.name} by {'; '.join(image.services)}" for image in selected.values() if image.needs
+            ]
             if needed:
                 text = (
                     f"cannot remove images that service revisions still use: {', '.join(needed)}; remove the "
                     "services first"
                 )
                 raise SwarmError(ErrorCode.PRECONDITION, text)
-            for one in found.values():
-                for node in one.nodes:
-                    self._send_image_instructions(node.id, api.ImageInstructions(forget=(one.image.digest,)))
-            return tuple([self._build_image_view(view, one) for one in found.values()])
+            for image in selected.values():
+                for node in image.nodes:
+                    self._send_image_instructions(node.id, api.ImageInstructions(forget=(image.image.digest,)))
+            return tuple([self._build_image_view(view, image) for image in selected.values()])
 
         self._serve_read(turn, False, build_reply)
 
@@ -335,24 +339,24 @@ class ImagesActor(OperatorApiActor):
         """Tell all nodes to delete the distributed images that they no longer need to keep."""
 
         def build_reply(view: StoreView) -> tuple[api.PrunableImage, ...]:
-            found = self._find_prunable_images(view)
+            prunable = self._find_prunable_images(view)
             if not request.plan_only:
                 for node in view.nodes():
-                    if any(one.node == format_node_name(view, node.id) for one in found):
+                    if any(image.node == format_node_name(view, node.id) for image in prunable):
                         self._send_image_instructions(node.id, api.ImageInstructions(clean=True))
-            return found
+            return prunable
 
         self._serve_read(turn, False, build_reply)
 
     def _find_prunable_images(self, view: StoreView) -> tuple[api.PrunableImage, ...]:
         """Return the distributed images that their nodes may delete now."""
-        found, now = [], trio.current_time()
+        prunable, now = [], trio.current_time()
         for node in view.nodes():
-            held = {image.digest: image for image in node.description.images}
-            free = [held[digest] for digest in self._deletions.find_deletable(view, node.id, held, now)]
+            images = {image.digest: image for image in node.description.images}
+            free = [images[digest] for digest in self._deletions.find_deletable(view, node.id, images, now)]
             name = format_node_name(view, node.id)
-            found += [api.PrunableImage(name, image.name, image.digest, image.size_bytes) for image in free]
-        return tuple(found)
+            prunable += [api.PrunableImage(name, image.name, image.digest, image.size_bytes) for image in free]
+        return tuple(prunable)
 
     @handles(api.PruneAllImages)
     def prune_all(self, request: api.PruneAllImages, turn: Turn[api.UnusedImages]) -> None:
@@ -368,7 +372,7 @@ class ImagesActor(OperatorApiActor):
         view = await self._read_latest_view()
         needs = find_image_consumers(view)
         # The leader lists the images of old revisions; the nodes report all others.
-        found = [image for image in self._find_prunable_images(view) if image.digest in needs]
+        prunable = [image for image in self._find_prunable_images(view) if image.digest in needs]
         self._tickets += 1
         report = self._reports[self._tickets] = UnusedImageReports()
         order = api.ImageInstructions(ticket=self._tickets, clean_all=not plan_only)
@@ -379,9 +383,9 @@ class ImagesActor(OperatorApiActor):
                 await report.complete.wait()
         del self._reports[order.ticket]
         for node, images in report.images.items():
-            found += [evolve(image, node=format_node_name(view, node)) for image in images]
+            prunable += [evolve(image, node=format_node_name(view, node)) for image in images]
         silent = [format_node_name(view, node) for node in nodes if node not in report.images]
-        return api.UnusedImages(tuple(found), tuple(silent))
+        return api.UnusedImages(tuple(prunable), tuple(silent))
 
     @handles(api.ReportUnusedImages)
     def store_unused_report(self, request: api.ReportUnusedImages, turn: Turn[None]) -> None:

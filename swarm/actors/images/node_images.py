@@ -130,14 +130,17 @@ class NodeImages:
             await trio.sleep(REFRESH_INTERVAL_S)
 
     async def _refresh_served_images(self) -> None:
-        found = await self._process.ask(transfer.GetImageInventory())
-        if isinstance(found, Failure):
+        inventory = await self._process.ask(transfer.GetImageInventory())
+        if isinstance(inventory, Failure):
             return  # the engine is not responding; keep the list, since its images return with it
-        self._unused = {one.digest: one.used_at for one in found.images}
-        self._is_full = found.is_disk_full
-        held = {one.digest: (HostedImage(one.digest, one.name, one.size_bytes), one.id) for one in found.images}
-        if (held, found.port) != (self._held, self._port):
-            self._held, self._port = held, found.port
+        self._unused = {image.digest: image.used_at for image in inventory.images}
+        self._is_full = inventory.is_disk_full
+        images = {
+            image.digest: (HostedImage(image.digest, image.name, image.size_bytes), image.id)
+            for image in inventory.images
+        }
+        if (images, inventory.port) != (self._held, self._port):
+            self._held, self._port = images, inventory.port
             self._describe_again()
 
     # --- the leader's requests -----------------------------------------------------------------------------------------
@@ -200,7 +203,7 @@ class NodeImages:
         On a full disk, the least recently needed images are deleted first, until there is enough free space.
         """
         before, until = self._node.clock.now() - unused_s, trio.current_time() + IMAGE_DELETION_GRANT_TTL_S
-        unused = sorted((at, digest) for digest, at in self._unused.items() if at <= before)
+        unused = sorted((used_at, digest) for digest, used_at in self._unused.items() if used_at <= before)
         survey = SurveyImages(tuple(self._unused), tuple(digest for _, digest in unused))
         try:
             answer = await self._send_leader_request(survey)
@@ -221,23 +224,27 @@ class NodeImages:
         """Run this node's part of `swarm image prune --all`. Report all unused images to the leader, regardless of
         their origin, and delete them if the leader's instructions say so.
         """
-        held = {id: digest for digest, (_, id) in self._held.items()}
-        found = await self.ask_transfer(transfer.ListUnusedImages())
-        if isinstance(found, Failure):
+        digests_by_id = {id: digest for digest, (_, id) in self._held.items()}
+        unused = await self.ask_transfer(transfer.ListUnusedImages())
+        if isinstance(unused, Failure):
             return  # the engine is not responding; the leader will list this node as not having reported
         try:
-            references = tuple([reference for image in found.images for reference in _list_references(image, held)])
+            references = tuple(
+                [reference for image in unused.images for reference in _list_references(image, digests_by_id)]
+            )
             needed = {*await self._send_leader_request(FindNeededImages(references))}
-            free = [image for image in found.images if needed.isdisjoint(_list_references(image, held))]
+            free = [image for image in unused.images if needed.isdisjoint(_list_references(image, digests_by_id))]
             await self._send_leader_request(
-                ReportUnusedImages(instructions.ticket, tuple([_make_prunable_image(image, held) for image in free]))
+                ReportUnusedImages(
+                    instructions.ticket, tuple([_make_prunable_image(image, digests_by_id) for image in free])
+                )
             )
             if not instructions.clean_all:
                 return
             await self._delete_unused_images(unused_s=0.0)
             for image in free:
                 # Check again, because a service may have started to need the image.
-                if not await self._send_leader_request(FindNeededImages(_list_references(image, held))):
+                if not await self._send_leader_request(FindNeededImages(_list_references(image, digests_by_id))):
                     log.info("deleting image %s: no container uses it", next(iter(image.names), image.id))
                     await self.ask_transfer(transfer.RemoveUnusedImage(image))
         except SwarmError as error:
@@ -275,23 +282,23 @@ class NodeImages:
     async def bring(self, image: str) -> SharedImage | None:
         name, _, digest = image.partition("@")
         name = add_default_tag(name)
-        known, id = self._held.get(digest, (None, ""))
-        if known is not None and known.name == name:
+        hosted, id = self._held.get(digest, (None, ""))
+        if hosted is not None and hosted.name == name:
             return SharedImage(id, name)
-        found = await self._find_nodes_with_image(digest, name)
-        if found is None or not (found.holders or found.is_yours):
+        reply = await self._find_nodes_with_image(digest, name)
+        if reply is None or not (reply.holders or reply.is_yours):
             return None
         if not self._port:
             await self._start_transfer_process()
             await self._refresh_served_images()
-        addresses = tuple([each.address for each in found.holders])
-        me = join_address(found.host, self._port)
-        recorded = f"{found.offered_name}@{digest}" if found.offered_name else image
-        result = await self._call_transfer_process(transfer.FetchImage(recorded, addresses, me, found.may_assign_name))
+        addresses = tuple([holder.address for holder in reply.holders])
+        me = join_address(reply.host, self._port)
+        recorded = f"{reply.offered_name}@{digest}" if reply.offered_name else image
+        result = await self._call_transfer_process(transfer.FetchImage(recorded, addresses, me, reply.may_assign_name))
         if isinstance(result, Failure):
-            if result.kind is FailureKind.UNREACHABLE and not found.holders:
+            if result.kind is FailureKind.UNREACHABLE and not reply.holders:
                 return None  # the image was deleted here, and the managers do not know that yet
-            raise _make_fetch_error(image, found, result)
+            raise _make_fetch_error(image, reply, result)
         await self._refresh_served_images()
         return SharedImage(result.id, name)
 
@@ -299,20 +306,20 @@ class NodeImages:
         digest = image.partition("@")[2]
         if not digest or digest in self._held:
             return bool(digest)
-        found = await self._find_nodes_with_image(digest)
-        return found is not None and bool(found.holders)
+        reply = await self._find_nodes_with_image(digest)
+        return reply is not None and bool(reply.holders)
 
     async def login(self, image: str) -> ClusterRegistryCredentials | None:
         try:
-            found = await self._send_leader_request(GetRegistryLogin(get_registry_host(image)))
+            login = await self._send_leader_request(GetRegistryLogin(get_registry_host(image)))
         except SwarmError as error:
             log.info("cannot get the registry credentials for %s from the managers: %s", image, error.text)
             return None
-        if not found.username:
+        if not login.username:
             return None
-        hours = max(0.0, self._node.clock.now() - found.renewed_at) / 3600
+        hours = max(0.0, self._node.clock.now() - login.renewed_at) / 3600
         return ClusterRegistryCredentials(
-            found.username, found.password, f"{hours:.0f} hours old" if hours >= 2 else "new"
+            login.username, login.password, f"{hours:.0f} hours old" if hours >= 2 else "new"
         )
 
     async def _find_nodes_with_image(self, digest: str, name: str = "") -> ImageHolders | None:
@@ -329,8 +336,8 @@ class NodeImages:
     async def find_image_origin(self, image: str) -> ImageOrigin:
         """Return where one of the engine's images came from. Raises `SwarmError`."""
         result = await self._call_transfer_process(transfer.GetImageProvenance(image))
-        found = _unwrap_transfer_result(result)
-        return ImageOrigin(found.is_built, found.registry_digests, found.shared_digest)
+        origin = _unwrap_transfer_result(result)
+        return ImageOrigin(origin.is_built, origin.registry_digests, origin.shared_digest)
 
     async def resolve(self, image: str) -> str:
         """Resolve an image to its digest in its registry, using the cluster's credentials. Raises `SwarmError`."""
@@ -339,8 +346,8 @@ class NodeImages:
             raise SwarmError(
                 ErrorCode.NOT_FOUND, f"the cluster has no credentials for registry {get_registry_host(image)}"
             )
-        found = await self._call_transfer_process(transfer.ResolveDigest(image, login.username, login.password))
-        return _unwrap_transfer_result(found).digest
+        result = await self._call_transfer_process(transfer.ResolveDigest(image, login.username, login.password))
+        return _unwrap_transfer_result(result).digest
 
     async def offer(self, image: str, on_progress: Callable[[str], object]) -> OfferProgress:
         """Make one of the engine's images available to other nodes, and return once the managers have recorded it.
@@ -351,8 +358,8 @@ class NodeImages:
         await self._refresh_served_images()
         asked_until = trio.current_time() + IMAGE_OFFER_TIMEOUT_S
         while trio.current_time() < asked_until:
-            found = await self._send_leader_request(FindImage(offered.digest))
-            if found.is_yours:
+            reply = await self._send_leader_request(FindImage(offered.digest))
+            if reply.is_yours:
                 return OfferProgress("", offered.digest, offered.size_bytes)
             await trio.sleep(OFFER_POLL_INTERVAL_S)
         raise SwarmError(ErrorCode.UNAVAILABLE, f"the managers have not recorded image {image} yet; try again")
@@ -368,7 +375,9 @@ def _make_fetch_error(image: str, holders: ImageHolders, result: Failure) -> Exe
     """Return the error for a task whose image could not be fetched."""
     name = format_image_name(image)
     if result.kind is FailureKind.UNREACHABLE:
-        ready, silent = ([each.name for each in holders.holders if each.is_ready is wanted] for wanted in (True, False))
+        ready, silent = (
+            [holder.name for holder in holders.holders if holder.is_ready is is_ready] for is_ready in (True, False)
+        )
         _, port = split_address(holders.holders[0].address)
         return TemporaryError(explain_unreachable_holders(image, ready, silent, port))
     if result.kind is FailureKind.NO_SPACE:
@@ -384,8 +393,8 @@ def _list_references(image: UnusedImage, digests_by_id: Mapping[str, str]) -> tu
     """Return all references by which a service might name an unused image. `digests_by_id` maps the engine IDs of
     distributed images to their digests.
     """
-    own = [digests_by_id[image.id]] if image.id in digests_by_id else []
-    return (image.id, *map(normalize_image_reference, image.names), *own)
+    digests = [digests_by_id[image.id]] if image.id in digests_by_id else []
+    return (image.id, *map(normalize_image_reference, image.names), *digests)
 
 
 def _make_prunable_image(image: UnusedImage, digests_by_id: Mapping[str, str]) -> PrunableImage:

@@ -63,7 +63,7 @@ class PeerAdmission(Actor):
             self._router.removed = view.cluster.removed_nodes
             self._links.certificates_since = view.cluster.certificates_since
             self._close_changed_user_links(view.cluster.people)
-        gone: list[str] = []
+        removed_ids: list[str] = []
         demoted: list[NodeId] = []
         for event in committed.events:
             before = event.before
@@ -71,11 +71,11 @@ class PeerAdmission(Actor):
                 continue
             now = view.node(before.id)
             if now is None:
-                gone.append(before.id)
+                removed_ids.append(before.id)
             elif before.role is Role.MANAGER and now.role is Role.WORKER:
                 demoted.append(before.id)
-        if gone:
-            self.job(self._close_links_of_removed_nodes, tuple(gone))
+        if removed_ids:
+            self.job(self._close_links_of_removed_nodes, tuple(removed_ids))
         if demoted:
             self.job(self._close_links_of_demoted_nodes, view, demoted)
 
@@ -86,7 +86,7 @@ class PeerAdmission(Actor):
         The full user lists are compared, because a lagging manager receives a snapshot without the intermediate
         changes.
         """
-        before, self._rights = self._rights, {person.name: _extract_permissions(person) for person in users}
+        before, self._rights = self._rights, {user.name: _extract_permissions(user) for user in users}
         changed = {name for name, rights in before.items() if rights != self._rights.get(name)}
         if changed:
             self._links.close_where(

@@ -95,10 +95,10 @@ async def run_leader(scope: Scope, manager: ManagerContext, term: int) -> None:
         if entry.on_wire:
             manager.router.register(entry.name, ref)
     for planner in PLANNERS:
-        made = planner()
-        meter = manager.meters.get_planner_meter(made.name)
-        loop = partial(ControlLoop, made, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
-        await scope.start(made.name, loop)
+        instance = planner()
+        meter = manager.meters.get_planner_meter(instance.name)
+        loop = partial(ControlLoop, instance, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
+        await scope.start(instance.name, loop)
 
 
 def clean_up_leader(manager: ManagerContext) -> None:

@@ -142,32 +142,34 @@ async def _serve_as_manager(scope: Scope, node: NodeContext, handle: ManagerHand
     manager = await _start_actors(scope, node, handle, start, listener)
     handle.context = manager
     async with (
-        manager.raft.stream(WatchLeadership(), window=LEADERSHIP_WATCH_WINDOW) as inlet,
+        manager.raft.stream(WatchLeadership(), window=LEADERSHIP_WATCH_WINDOW) as leadership_changes,
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(_announce_address, manager, handle)
         nursery.start_soon(_diagnose_missing_leader, manager, handle)
         nursery.start_soon(recover_member, manager, handle, lambda: _rejoin_as_new_member(manager, handle))
-        await _follow_leadership(scope, manager, handle, inlet)
+        await _follow_leadership(scope, manager, handle, leadership_changes)
         nursery.cancel_scope.cancel()
 
 
 async def _announce_address(manager: ManagerContext, handle: ManagerHandle) -> None:
     """Ensure that Raft has this member's current address, which may have changed since its last run."""
     await handle.ready.wait()
-    here, last_error = manager.get_advertise_address(), ""
+    address, last_error = manager.get_advertise_address(), ""
     while True:
         try:
             status: RaftStatusView = await manager.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
-            known = next((member.address for member in status.members if member.raft_id == manager.raft_id), here)
-            if known == here:
+            registered_address = next(
+                (member.address for member in status.members if member.raft_id == manager.raft_id), address
+            )
+            if registered_address == address:
                 return
-            request = JoinRaft(here, manager.raft_id, VERSION)
+            request = JoinRaft(address, manager.raft_id, VERSION)
             await manager.router.local("membership").ask(request, timeout_s=JOIN_TIMEOUT_S)
-            log.info("updated this manager's address to %s (was %s)", here, known)
+            log.info("updated this manager's address to %s (was %s)", address, registered_address)
         except SwarmError as error:
             if error.text != last_error:
-                log.warning("could not announce this manager's new address %s yet: %s", here, error.text)
+                log.warning("could not announce this manager's new address %s yet: %s", address, error.text)
             last_error = error.text
         await trio.sleep(ADDRESS_RETRY_DELAY_S)
 
@@ -231,23 +233,23 @@ async def _prepare_member_start(node: NodeContext, handle: ManagerHandle) -> Mem
     """Determine how this member starts: from its own log, as the first member of a new cluster, or by joining through
     the leader.
     """
-    known = bool(node.file.raft_id)
+    has_raft_id = bool(node.file.raft_id)
     members: tuple[RaftPeer, ...] = ()
-    if known:
-        raft_id, found = node.file.raft_id, node.state.load_bootstrap() is not None
+    if has_raft_id:
+        raft_id, bootstrap = node.file.raft_id, node.state.load_bootstrap() is not None
     elif node.state.load_bootstrap() is not None:
-        raft_id, found = RaftId(node.entropy.integer(1, RAFT_ID_MAX)), True
+        raft_id, bootstrap = RaftId(node.entropy.integer(1, RAFT_ID_MAX)), True
     else:
         node.state.erase_raft()  # Any existing log is from an interrupted join, and that member will be removed.
         # Write the data key now, so that a full disk is detected before the leader adds a member.
         node.state.ensure_data_key(node.entropy)
         membership = await _join_raft(node, handle)
-        raft_id, found, members = membership.raft_id, False, membership.members
+        raft_id, bootstrap, members = membership.raft_id, False, membership.members
     if not members:
         node.save(evolve(node.file, raft_id=raft_id))
     me = RaftPeer(raft_id, node.node_id, node.file.advertise)
-    forced = known and node.config.force_new_cluster
-    return MemberStartOptions(me, found=found, members=members, force_new_cluster=forced)
+    forced = has_raft_id and node.config.force_new_cluster
+    return MemberStartOptions(me, found=bootstrap, members=members, force_new_cluster=forced)
 
 
 async def _join_raft(node: NodeContext, handle: ManagerHandle) -> JoinRaftResult:
@@ -310,9 +312,16 @@ async def _start_actors(
             may_join=lambda id: may_join_raft(stores[0].view().node(id)),
         ),
     )
-    began = node.clock.monotonic()
+    started_at = node.clock.monotonic()
     manager = ManagerContext(
-        node, node.file.raft_id, store, raft, membership, lambda: stores[0].view(), lambda: stores[0].journal, began
+        node,
+        node.file.raft_id,
+        store,
+        raft,
+        membership,
+        lambda: stores[0].view(),
+        lambda: stores[0].journal,
+        started_at,
     )
     ask = make_external_ca_post(lambda: node.credentials)
     authority = await scope.start("ca", lambda: CertificateAuthorityActor(store, node.clock, node.entropy, ask))
@@ -322,14 +331,14 @@ async def _start_actors(
     files = await scope.start("files", lambda: FilesApi(manager))
     roots = await scope.start("roots", lambda: RootsApi(manager, ask))
     tokens = await scope.start("tokens", lambda: TokensApi(manager))
-    people = await scope.start("people", lambda: UsersApi(manager, ask))
+    users = await scope.start("people", lambda: UsersApi(manager, ask))
     audit = await scope.start("audit", lambda: AuditApi(manager))
     node.router.people = PermissionGate(manager.view)
     node.router.audit.explain_full_log = lambda record: describe_full_audit_log(manager.view(), record)
     relay = await scope.start("log_relay", lambda: LogRelay(manager.find_agent))
     for name, ref in zip(
         REMOTE_ACTOR_NAMES,
-        (raft, store, membership, authority, control, files, roots, tokens, people, audit, relay),
+        (raft, store, membership, authority, control, files, roots, tokens, users, audit, relay),
         strict=True,
     ):
         node.router.register(name, ref)
@@ -363,22 +372,24 @@ async def _follow_leadership(
     """
     async with trio.open_nursery() as nursery:
         leading: _LeaderScopeRunner | None = None
-        async for news in leadership_changes:
-            if news.leader is not None and (handle.leadership is None or handle.leadership.leader != news.leader):
+        async for leadership in leadership_changes:
+            if leadership.leader is not None and (
+                handle.leadership is None or handle.leadership.leader != leadership.leader
+            ):
                 manager.meters.leader_changes += 1
-            handle.leadership = news
-            manager.router.notify_leader_changed(news.leader_address)
-            if news.removed:
+            handle.leadership = leadership
+            manager.router.notify_leader_changed(leadership.leader_address)
+            if leadership.removed:
                 handle.removed()
-            if news.leader is not None:
+            if leadership.leader is not None:
                 handle.ready.set()
-            if leading is not None and (not news.is_leader or news.term != leading.term):
+            if leading is not None and (not leadership.is_leader or leadership.term != leading.term):
                 log.info("term %d: this manager is no longer the leader", leading.term)
                 await leading.stop()
                 leading = None
-            if news.is_leader and leading is None:
-                log.info("term %d: this manager is now the leader", news.term)
-                leading = _LeaderScopeRunner(scope, manager, handle, news.term)
+            if leadership.is_leader and leading is None:
+                log.info("term %d: this manager is now the leader", leadership.term)
+                leading = _LeaderScopeRunner(scope, manager, handle, leadership.term)
                 nursery.start_soon(leading.run)
 
 

@@ -191,11 +191,11 @@ class ControlLoop(Actor, Generic[M]):
             log.warning(
                 "%s: proposal refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause
             )
-            at = Instant(self._clock.now() + pause)
+            retry_at = Instant(self._clock.now() + pause)
             for key in message.keys:
                 self._dirty.pop(key, None)
                 before = self._wakes.get(key)
-                self._wakes.set(key, at if before is None else min(at, before))
+                self._wakes.set(key, retry_at if before is None else min(retry_at, before))
             self._arm_timer()
         self._plan_slice()
 
@@ -215,8 +215,8 @@ class ControlLoop(Actor, Generic[M]):
         try:
             # A planner that never declares its current object with `about` has nothing quarantined, and need not accept
             # this argument.
-            aside = (frozenset(self._quarantined),) if self._quarantined else ()
-            self._memory, keys = self._planner.start(self._view, *aside)
+            quarantine_args = (frozenset(self._quarantined),) if self._quarantined else ()
+            self._memory, keys = self._planner.start(self._view, *quarantine_args)
             self._mark_dirty(keys)
         except Exception as bug:
             self._handle_planner_failure(bug)
@@ -297,20 +297,20 @@ class ControlLoop(Actor, Generic[M]):
         if not self._dirty or self._view is None:
             return
         keys = self._pop_dirty_keys(self._planner.slice_keys)
-        began = self._clock.monotonic()
+        started_at = self._clock.monotonic()
         try:
             plan = self._planner.plan(self._view, keys, self._memory, self._clock.now(), self._ids)
         except Exception as bug:
             self._handle_planner_failure(bug)
             return
         self._meter.plans += 1
-        self._meter.busy_s += self._clock.monotonic() - began
+        self._meter.busy_s += self._clock.monotonic() - started_at
         self._meter.backlog = len(self._dirty)
         self._memory_before, self._memory = self._memory, plan.memory
         for key in keys:
             self._wakes.cancel(key)
-        for key, at in plan.wake.items():
-            self._wakes.set(key, at)
+        for key, due_at in plan.wake.items():
+            self._wakes.set(key, due_at)
         self._arm_timer()
         # Deferred keys go to the front of the queue.
         if plan.again:
@@ -353,15 +353,15 @@ class ControlLoop(Actor, Generic[M]):
     # --- wakes -----------------------------------------------------------------------------------------------------
     def _arm_timer(self) -> None:
         """Set the timer job for the earliest wakeup."""
-        at = self._wakes.get_earliest()
-        if at is None:
+        due_at = self._wakes.get_earliest()
+        if due_at is None:
             return
         if self._armed is not None:
-            if self._armed[0] <= at:
+            if self._armed[0] <= due_at:
                 return
             self._armed[1].cancel()
-        pause_s = min(max(at - self._clock.now(), 0.0), WAKEUP_CHECK_INTERVAL_MAX_S)
-        self._armed = (at, self.call_later(pause_s, self._handle_due_wakeups))
+        pause_s = min(max(due_at - self._clock.now(), 0.0), WAKEUP_CHECK_INTERVAL_MAX_S)
+        self._armed = (due_at, self.call_later(pause_s, self._handle_due_wakeups))
 
     def _compute_clock_offset_s(self) -> float:
         return self._clock.now() - self._clock.monotonic()

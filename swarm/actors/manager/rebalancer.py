@@ -101,7 +101,10 @@ class Rebalancer(OperatorApiActor):
             ):
                 continue
             now = self._clock.monotonic()
-            self._move_times = {id: [at for at in times if at > now - HOUR_S] for id, times in self._move_times.items()}
+            self._move_times = {
+                id: [moved_at for moved_at in times if moved_at > now - HOUR_S]
+                for id, times in self._move_times.items()
+            }
             try:
                 for move in await run_in_slices(
                     find_rebalance_moves(view, self._list_movable_services(view.services()), 1)

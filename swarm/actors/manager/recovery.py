@@ -55,17 +55,17 @@ async def _attempt_recovery(
     """Poll the other managers once. Return True if this manager has joined them as a new member."""
     others = [member for member in status.members if member.raft_id != status.raft_id]
     views = await fetch_manager_statuses(
-        [Member(one.raft_id, one.node_id, one.address) for one in others], manager.node.links
+        [Member(member.raft_id, member.node_id, member.address) for member in others], manager.node.links
     )
     if (status.has_lost or any(map(has_leader, views.values()))) and await rejoin():
         log.warning("%s: rejoining the managers as a new member", status.problem)
         handle.removed()
         return True
-    found = evaluate_recovery(
+    decision = evaluate_recovery(
         _summarize_log(status.raft_id, status), [_summarize_log(raft_id, view) for raft_id, view in views.items()]
     )
-    if isinstance(found, RecoveryBlocked):
-        _report_blocked_recovery(handle, status.problem, _describe_blocked_recovery(status, found, others))
+    if isinstance(decision, RecoveryBlocked):
+        _report_blocked_recovery(handle, status.problem, _describe_blocked_recovery(status, decision, others))
         return False
     log.warning(
         "%s; %s",
@@ -75,7 +75,7 @@ async def _attempt_recovery(
         else "recovering from the entries that remain in this manager's Raft log",
     )
     handle.note = "" if others else status.problem
-    await manager.raft.tell(FinishRecovery(found))
+    await manager.raft.tell(FinishRecovery(decision))
     return False
 
 
@@ -103,7 +103,7 @@ def _describe_blocked_recovery(
         )
     if blocked.missing:
         names = (
-            ", ".join(sorted(one.address for one in other_members if one.raft_id in blocked.missing))
+            ", ".join(sorted(member.address for member in other_members if member.raft_id in blocked.missing))
             or "another manager"
         )
         return (

@@ -95,8 +95,8 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
             joined_at=now,
         )
         state.save_node(node)
-        workers = sum(1 for one in store.nodes() if one.id != node_id)
-        users = tuple(sorted(cluster.people, key=lambda person: person.name))
+        workers = sum(1 for node in store.nodes() if node.id != node_id)
+        users = tuple(sorted(cluster.people, key=lambda user: user.name))
         return RestoreResult(node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users)
     finally:
         state.close()

@@ -70,8 +70,8 @@ class RoleManager(Actor):
         failures = 0
         while True:
             try:
-                async with self._store.stream(STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW) as inlet:
-                    await self._follow_store_changes(inlet)
+                async with self._store.stream(STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW) as store_changes:
+                    await self._follow_store_changes(store_changes)
             except SwarmError as error:
                 log.info("role manager: restarting the store watch: %s", error.text)
                 await trio.sleep(RETRY_DELAY_S)
@@ -98,7 +98,7 @@ class RoleManager(Actor):
             # Check only the changed nodes, unless the members have changed or a step has to be retried.
             changed = None if committed is None or again or members != self._members else _list_changed_nodes(committed)
             now = self._clock.monotonic()
-            self._first_seen = {one.raft_id: self._first_seen.get(one.raft_id, now) for one in members}
+            self._first_seen = {member.raft_id: self._first_seen.get(member.raft_id, now) for member in members}
             self._first_seen[status.raft_id] = self._began
             self._members = members
             steps = (
@@ -142,7 +142,7 @@ class RoleManager(Actor):
 
 def list_known_members(status: RaftStatusView) -> tuple[RaftMemberSummary, ...]:
     """Return the Raft members that the leader knows, including learners."""
-    return tuple(RaftMemberSummary(RaftId(one.raft_id), one.node_id, one.address) for one in status.members)
+    return tuple(RaftMemberSummary(RaftId(member.raft_id), member.node_id, member.address) for member in status.members)
 
 
 def _list_changed_nodes(committed: Committed) -> list[Node] | None:

@@ -57,9 +57,11 @@ class Scaler(Actor):
         """Reply with the resource usage of the services' tasks. If the services are already being measured, reply
         immediately. Otherwise wait briefly for the first samples to arrive.
         """
-        asked = frozenset(request.services[:SERVICES_PER_REQUEST_MAX])
-        is_new = self._usages.watch(asked, self._clock.monotonic())
-        self.answer_in_job(turn, self._collect_usage, asked, FIRST_SAMPLES_WAIT_S if is_new and request.waits else 0.0)
+        services = frozenset(request.services[:SERVICES_PER_REQUEST_MAX])
+        is_new = self._usages.watch(services, self._clock.monotonic())
+        self.answer_in_job(
+            turn, self._collect_usage, services, FIRST_SAMPLES_WAIT_S if is_new and request.waits else 0.0
+        )
 
     async def _collect_usage(self, services: frozenset[ServiceId], delay_s: float) -> tuple[TaskUsage, ...]:
         await trio.sleep(delay_s)
@@ -73,7 +75,9 @@ class Scaler(Actor):
             await trio.sleep(MEASUREMENT_PERIOD_S)
             view = self._manager.view()
             services = [service for service in view.services() if service.spec.autoscale is not None]
-            metrics = {one.id: one.spec.autoscale.metrics for one in services if one.spec.autoscale is not None}
+            metrics = {
+                service.id: service.spec.autoscale.metrics for service in services if service.spec.autoscale is not None
+            }
             self._usages.set_autoscaled(metrics, self._clock.monotonic())
             self._histories = {id: history for id, history in self._histories.items() if id in metrics}
             for service in services:
@@ -92,9 +96,9 @@ class Scaler(Actor):
         assert rules is not None and isinstance(mode, Replicated), (
             "an autoscaled service must have autoscale rules and be in replicated mode"
         )
-        found = collect_metric_samples(view, service, self._usages, self._clock.now())
-        known = self._histories.get(service.id)
-        decision = decide_replicas(rules, mode.replicas, found, known, self._clock.monotonic())
+        samples = collect_metric_samples(view, service, self._usages, self._clock.now())
+        history = self._histories.get(service.id)
+        decision = decide_replicas(rules, mode.replicas, samples, history, self._clock.monotonic())
         self._usages.verdicts[service.id] = decision.why
         if decision.replicas != mode.replicas:
             group = build_scale_transaction(view, service, decision.replicas, decision.why, self._clock.now())

@@ -59,12 +59,12 @@ class WakeupQueue:
         was_ahead_s, self._ahead_s = self._ahead_s, clock_offset_s
         is_set_back = clock_offset_s < was_ahead_s - CLOCK_JUMP_THRESHOLD_S
         due = []
-        while (at := self.get_earliest()) is not None and (is_set_back or at <= now):
+        while (due_at := self.get_earliest()) is not None and (is_set_back or due_at <= now):
             _, key = heappop(self._heap)
             del self._at[key]
             due.append(key)
         return due
 
     def _is_stale(self, entry: tuple[Instant, str]) -> bool:
-        at, key = entry
-        return self._at.get(key) != at
+        due_at, key = entry
+        return self._at.get(key) != due_at

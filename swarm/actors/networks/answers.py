@@ -61,11 +61,13 @@ def make_reverse_reply(
 ) -> bytes | None:
     """Return the reply to a reverse DNS lookup of an address on one of the given networks. Return None for any other query."""
     address = _parse_reverse_name(question.name)
-    for place in networks if address else ():
-        if any(subnet and ip_address(address) in ip_network(subnet) for subnet in (place.subnet, place.subnet_ipv6)):
+    for network in networks if address else ():
+        if any(
+            subnet and ip_address(address) in ip_network(subnet) for subnet in (network.subnet, network.subnet_ipv6)
+        ):
             # Servers such as MySQL do this lookup for every connection, and must not wait for upstream resolvers that
             # cannot know the address.
-            return build_ptr_reply(request.query, question, names.reverse_lookup(place.name, address))
+            return build_ptr_reply(request.query, question, names.reverse_lookup(network.name, address))
     return None
 
 
@@ -73,7 +75,7 @@ def resolve_on_networks(
     names: NameTable, networks: Sequence[NodeNetwork], name: str, stack: str = ""
 ) -> NameResolution | None:
     """Resolve a name for a container of `stack` on these networks. Return None if the name does not exist there."""
-    return resolve_dns_name(stack, [names.find(place.name, name) for place in networks])
+    return resolve_dns_name(stack, [names.find(network.name, name) for network in networks])
 
 
 def make_address_reply(
@@ -103,7 +105,7 @@ def _parse_reverse_name(name: str) -> str:
         text = ".".join(reversed(name.removesuffix(REVERSE_SUFFIX).split(".")))
     elif name.endswith(REVERSE_SUFFIX_IPV6):
         digits = "".join(reversed(name.removesuffix(REVERSE_SUFFIX_IPV6).split(".")))
-        text = ":".join([digits[at : at + _IPV6_GROUP_DIGITS] for at in range(0, len(digits), _IPV6_GROUP_DIGITS)])
+        text = ":".join([digits[i : i + _IPV6_GROUP_DIGITS] for i in range(0, len(digits), _IPV6_GROUP_DIGITS)])
     else:
         return ""
     try:
@@ -144,7 +146,7 @@ def plan_upstream_query(
     service name must not wait for upstream. A dotted name may be an alias that shadows a public name, which containers
     outside that network must still be able to resolve.
     """
-    if all(place.is_internal for place in networks):
+    if all(network.is_internal for network in networks):
         return (
             0.0,
             ResponseCode.NO_SUCH_NAME if is_client_known else ResponseCode.REFUSED,
@@ -152,7 +154,7 @@ def plan_upstream_query(
     limit_s = (
         UPSTREAM_TIMEOUT_S
         if question is None
-        else _choose_upstream_timeout_s(question.name, [place.name for place in networks])
+        else _choose_upstream_timeout_s(question.name, [network.name for network in networks])
     )
     if is_on_other_network:
         return limit_s if question is not None and "." in question.name else 0.0, ResponseCode.REFUSED

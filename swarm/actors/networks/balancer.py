@@ -86,13 +86,13 @@ class BalancerActor(Actor):
         """Return the operation that updates the network's virtual IPs. If this node has left the network, discard the
         network's state instead.
         """
-        known, served = self._table.get(network), self._served[network]
-        services = {} if known is None else known.get_vip_backends()
+        state, served = self._table.get(network), self._served[network]
+        services = {} if state is None else state.get_vip_backends()
         # Cancel the timer of each virtual IP that has tasks again or no longer exists.
         for address in [address for address in served.empty if services.get(address, "gone")]:
             if (timer := served.empty.pop(address)) is not None:
                 timer.cancel()
-        if known is None:
+        if state is None:
             del self._served[network]
             self._publish_served_vips()
             return None
@@ -101,8 +101,8 @@ class BalancerActor(Actor):
                 served.empty[address] = self.call_later(NO_BACKEND_GRACE_S, self._refuse_connections, served, address)
         served.wanted = frozenset(services)
         refused = {address for address, timer in served.empty.items() if timer is None}
-        wanted = {address: tasks for address, tasks in services.items() if address not in refused}
-        return partial(self._balancing.balance, known.place, wanted)
+        backends = {address: tasks for address, tasks in services.items() if address not in refused}
+        return partial(self._balancing.balance, state.place, backends)
 
     def _refuse_connections(self, network: _BalancedNetwork, address: str) -> None:
         """Start refusing connections to a service that has had no task for `NO_BACKEND_GRACE_S`."""

@@ -132,19 +132,19 @@ def parse_question(query: bytes) -> DnsQuestion | None:
     if flags & (_REPLY_FLAG | _OPCODE_MASK) or (questions, answers, authorities) != (1, 0, 0):
         return None
     labels: list[str] = []
-    at = _HEADER_STRUCT.size
+    offset = _HEADER_STRUCT.size
     try:
-        while length := query[at]:
+        while length := query[offset]:
             if length > _LABEL_BYTES_MAX:
                 return None
-            labels.append(query[at + 1 : at + 1 + length].decode("ascii"))
-            at += 1 + length
-        type, class_ = _TYPE_AND_CLASS_STRUCT.unpack_from(query, at + 1)
+            labels.append(query[offset + 1 : offset + 1 + length].decode("ascii"))
+            offset += 1 + length
+        type, class_ = _TYPE_AND_CLASS_STRUCT.unpack_from(query, offset + 1)
     except (IndexError, struct.error, UnicodeDecodeError):
         return None
-    if class_ != _CLASS_IN or at + 1 - _HEADER_STRUCT.size > _NAME_BYTES_MAX:
+    if class_ != _CLASS_IN or offset + 1 - _HEADER_STRUCT.size > _NAME_BYTES_MAX:
         return None
-    end = at + 1 + _TYPE_AND_CLASS_STRUCT.size
+    end = offset + 1 + _TYPE_AND_CLASS_STRUCT.size
     name, raw = ".".join(labels).lower(), query[_HEADER_STRUCT.size : end]
     if len(query) < end + _OPT_RECORD_STRUCT.size:
         return DnsQuestion(name, type, raw)
@@ -204,23 +204,23 @@ def parse_addresses(reply: bytes, type: int) -> tuple[AddressRecord, ...]:
     """Return the address records of the given type in a DNS reply, regardless of their names. Return an empty tuple if
     the reply is malformed.
     """
-    found: list[AddressRecord] = []
+    records: list[AddressRecord] = []
     try:
         _, _, questions, answers, _, _ = _HEADER_STRUCT.unpack_from(reply)
-        at = _HEADER_STRUCT.size
+        offset = _HEADER_STRUCT.size
         for _ in range(questions):
-            at = _skip_name(reply, at) + _TYPE_AND_CLASS_STRUCT.size
+            offset = _skip_name(reply, offset) + _TYPE_AND_CLASS_STRUCT.size
         for _ in range(answers):
-            at = _skip_name(reply, at)
-            kind, class_, ttl_s, length = _RECORD_STRUCT.unpack_from(reply, at)
-            at += _RECORD_STRUCT.size
-            data = reply[at : at + length]
-            at += length
+            offset = _skip_name(reply, offset)
+            kind, class_, ttl_s, length = _RECORD_STRUCT.unpack_from(reply, offset)
+            offset += _RECORD_STRUCT.size
+            data = reply[offset : offset + length]
+            offset += length
             if (kind, class_) == (type, _CLASS_IN) and len(data) == _ADDRESS_BYTES_BY_RECORD_TYPE.get(type):
-                found.append(AddressRecord(data, ttl_s))
+                records.append(AddressRecord(data, ttl_s))
     except (IndexError, struct.error):
         return ()
-    return tuple(found)
+    return tuple(records)
 
 
 def build_cname_reply(
@@ -246,12 +246,12 @@ def build_cname_reply(
         + _RECORD_STRUCT.pack(_TYPE_CNAME, _CLASS_IN, ttl_s, len(encoded))
         + encoded
     )
-    room = bytes_max - _HEADER_STRUCT.size - len(question.raw) - len(alias) - len(options)
+    free_bytes = bytes_max - _HEADER_STRUCT.size - len(question.raw) - len(alias) - len(options)
     records = []
     for address in addresses:
         record = _RECORD_STRUCT.pack(question.type, _CLASS_IN, address.ttl_s, len(address.data)) + address.data
         records.append(_NAME_POINTER_STRUCT.pack(_POINTER_FLAG | target) + record)
-    fitting = records[: room // len(records[0])] if records else []
+    fitting = records[: free_bytes // len(records[0])] if records else []
     flags = _TRUNCATED_FLAG if is_upstream_truncated or len(fitting) < len(records) else 0
     header = _build_reply_header(query, flags, 1, 1 + len(fitting), int(question.with_options))
     return b"".join((header, question.raw, alias, *fitting, options))

@@ -89,8 +89,8 @@ class NetworksActor(Actor):
     async def on_start(self) -> None:
         """Connect to the networks that are already known."""
         self._underlay.on_change.append(self._handle_address_change)
-        for known in tuple(self._table.all()):
-            self._request_connection(known)
+        for state in tuple(self._table.all()):
+            self._request_connection(state)
 
     async def on_stop(self) -> None:
         """Write the last changes to disk."""
@@ -106,24 +106,26 @@ class NetworksActor(Actor):
         """Apply an update from the dispatcher to the name table and to this node's network attachments."""
         for change in message.changes:
             before = self._table.get(change.name)
-            known = self._table.apply_change(change)
-            if known is None:
+            state = self._table.apply_change(change)
+            if state is None:
                 continue  # a delta for an unknown network: sessions send the full state first
             # The network was recreated under the same name with a new number.
-            if before is not None and before.place.number != known.place.number:
+            if before is not None and before.place.number != state.place.number:
                 self._request_disconnect(before.place.number)
-            self._request_connection(known)
+            self._request_connection(state)
             self._state_writer.mark_changed(change.name)
-            if (change.entries or change.gone) and self._attachments[known.place.number].is_served:
-                self._notify_balancer(known.place)
-        left: Iterable[str] = message.left
+            if (change.entries or change.gone) and self._attachments[state.place.number].is_served:
+                self._notify_balancer(state.place)
+        left_networks: Iterable[str] = message.left
         if message.is_full:
-            named = {change.name.casefold() for change in message.changes}
-            left = [known.place.name for known in self._table.all() if known.place.name.casefold() not in named]
+            assigned_names = {change.name.casefold() for change in message.changes}
+            left_networks = [
+                state.place.name for state in self._table.all() if state.place.name.casefold() not in assigned_names
+            ]
             if not self._has_removed_leftovers:
                 self._has_removed_leftovers = True
                 self.job(self._remove_leftovers)
-        for name in left:
+        for name in left_networks:
             self._schedule_leave(name)
 
     @handles(WaitForNetworkSync)
@@ -139,19 +141,19 @@ class NetworksActor(Actor):
 
     def _get_join_result(self, name: str) -> NodeNetwork | SwarmError | None:
         """Return this node's allocation on the network, the error that prevents joining it, or None while connecting."""
-        known = self._table.get(name)
-        if known is None:
+        state = self._table.get(name)
+        if state is None:
             text = f"waiting for network {name}: this node has not received its settings yet"
             return SwarmError(ErrorCode.UNAVAILABLE, text)
-        part = self._attachments[known.place.number]
-        return known.place if part.is_connected else part.get_join_error(name)
+        part = self._attachments[state.place.number]
+        return state.place if part.is_connected else part.get_join_error(name)
 
     @handles(LeaveNetworks)
     def leave_all(self, request: LeaveNetworks, turn: Turn[None]) -> None:
         """Disconnect from all networks immediately, skipping the usual delay because the node is leaving the cluster."""
         self._leave_requests.append(turn.defer())
-        for known in tuple(self._table.all()):
-            self._leave_network(known.place)
+        for state in tuple(self._table.all()):
+            self._leave_network(state.place)
         self._complete_leave_requests()
 
     def _complete_leave_requests(self) -> None:
@@ -163,17 +165,17 @@ class NetworksActor(Actor):
     # --- one network ------------------------------------------------------------------------------------------------
     def _request_connection(self, network_state: NetworkState) -> None:
         """Schedule connecting to the network with its current peers, unless nothing has changed."""
-        place, peers = network_state.place, network_state.get_other_peers(self._node_id)
-        part = self._get_or_create_attachment(place.number)
+        network, peers = network_state.place, network_state.get_other_peers(self._node_id)
+        part = self._get_or_create_attachment(network.number)
         cancel_if_set(part.leaving)
         part.leaving = None
-        if part.place != place:
-            self._forget_replaced_network(part, place)
+        if part.place != network:
+            self._forget_replaced_network(part, network)
             self._stop_serving_network(part)
             part.is_connected = False
         elif part.peers is peers or part.peers == peers:
             return
-        part.place, part.peers = place, peers
+        part.place, part.peers = network, peers
         self._request_tunnels()
         part.reconciler.trigger()
 
@@ -186,10 +188,10 @@ class NetworksActor(Actor):
             self._state_writer.mark_changed(attachment.place.name)
 
     def _schedule_leave(self, name: str) -> None:
-        known = self._table.get(name)
-        part = None if known is None else self._attachments[known.place.number]
-        if known is not None and part is not None and part.leaving is None:
-            part.leaving = self.call_later(UNUSED_NETWORK_LINGER_S, self._leave_network, known.place)
+        state = self._table.get(name)
+        part = None if state is None else self._attachments[state.place.number]
+        if state is not None and part is not None and part.leaving is None:
+            part.leaving = self.call_later(UNUSED_NETWORK_LINGER_S, self._leave_network, state.place)
 
     def _leave_network(self, network: NodeNetwork) -> None:
         self._table.remove_network(network.name)
@@ -219,10 +221,10 @@ class NetworksActor(Actor):
     def _request_tunnels(self) -> None:
         """Tell the `tunnel` actor which peers this node's networks need."""
         parts = [(part, part.place) for part in self._attachments.values() if part.place is not None]
-        me = max([known.get_peer(self._node_id).number for known in self._table.all()], default=NodeNumber(0))
+        me = max([state.get_peer(self._node_id).number for state in self._table.all()], default=NodeNumber(0))
         peers = frozenset[NetworkPeer]().union(*(part.peers for part, _ in parts))
         self._underlay.set_requirements(
-            "networks", TunnelRequirements(me, peers, frozenset(place.port for _, place in parts))
+            "networks", TunnelRequirements(me, peers, frozenset(network.port for _, network in parts))
         )
 
     def _reconnect_all(self) -> None:
@@ -245,15 +247,15 @@ class NetworksActor(Actor):
         # Wait for the tunnels first, so that traffic does not start out unencrypted.
         await self._underlay.wait_until_settled()
         hosts = {peer.id: await self._resolve_host(peer.address) for peer in peers}
-        known = self._table.get(network.name)
-        host = "" if known is None else known.get_peer(self._node_id).address
-        there = evolve(network, host=await self._resolve_host(host) if host else "")
-        await self._networking.connect(*self._underlay.plan_connection(there, hosts))
+        state = self._table.get(network.name)
+        host = "" if state is None else state.get_peer(self._node_id).address
+        resolved = evolve(network, host=await self._resolve_host(host) if host else "")
+        await self._networking.connect(*self._underlay.plan_connection(resolved, hosts))
 
     def _log_problem(self, network_number: int, problem: str) -> None:
-        place = self._attachments[network_number].place
-        if place is not None:
-            log.warning("temporarily unable to connect this node to network %s: %s", place.name, problem)
+        network = self._attachments[network_number].place
+        if network is not None:
+            log.warning("temporarily unable to connect this node to network %s: %s", network.name, problem)
 
     def _handle_connection_result(self, network_number: int, error: ExecutorError | None) -> None:
         """Start serving DNS once the network is connected, and reply to the tasks that are waiting for it."""

@@ -120,21 +120,23 @@ class Resolver:
             reply = await self._answer_from_networks(request, question, [network], names, UNKNOWN_CLIENT)
             if reply is not None:
                 return reply
-        asker = None if find_client is None else await find_client(network.number, request.asker)
-        places = [network]
-        if asker is not None:
-            others = (other for other in self._served if other.number in asker.networks - {network.number})
-            places += sorted(others, key=lambda it: it.number)
+        client = None if find_client is None else await find_client(network.number, request.asker)
+        networks = [network]
+        if client is not None:
+            others = (other for other in self._served if other.number in client.networks - {network.number})
+            networks += sorted(others, key=lambda other: other.number)
         if question is not None:
-            reply = await self._answer_from_networks(request, question, places, names, asker)
+            reply = await self._answer_from_networks(request, question, networks, names, client)
             if reply is not None:
                 return reply
-        is_elsewhere = asker is None and question is not None and is_known_name(names, everywhere, question.name)
+        is_elsewhere = client is None and question is not None and is_known_name(names, everywhere, question.name)
         limit_s, otherwise = plan_upstream_query(
-            question, places, is_client_known=asker is not None, is_on_other_network=is_elsewhere
+            question, networks, is_client_known=client is not None, is_on_other_network=is_elsewhere
         )
-        found = await self._query_upstream(request, question, asker or UNKNOWN_CLIENT, limit_s) if limit_s else None
-        return make_upstream_reply(query, question, found, otherwise)
+        upstream_reply = (
+            await self._query_upstream(request, question, client or UNKNOWN_CLIENT, limit_s) if limit_s else None
+        )
+        return make_upstream_reply(query, question, upstream_reply, otherwise)
 
     async def _answer_from_networks(
         self,
@@ -156,18 +158,18 @@ class Resolver:
         if resolution.is_fallback:
             # An unidentified container may be on another network where the name has a better claim.
             if client is None and is_known_name(
-                names, [it.name for it in self._served if it not in networks], question.name
+                names, [network.name for network in self._served if network not in networks], question.name
             ):
                 return None
-            if not all(place.is_internal for place in networks):
+            if not all(network.is_internal for network in networks):
                 # Any container can fill the queue, so a full queue must not select the fallback.
                 if self._is_upstream_limit_reached(request):
                     return build_empty_reply(request.query, question, ResponseCode.FAILED)
-                found = await self._query_upstream(
+                upstream_reply = await self._query_upstream(
                     request, question, client or UNKNOWN_CLIENT, SHORT_UPSTREAM_TIMEOUT_S
                 )
-                if found is not None and is_external_host(question, found):
-                    return found
+                if upstream_reply is not None and is_external_host(question, upstream_reply):
+                    return upstream_reply
         return make_address_reply(
             request, question, resolution.addresses, self._entropy.integer(0, ROTATION_OFFSET_MAX)
         )
@@ -201,11 +203,11 @@ class Resolver:
                 return reply
             for name in expand_search_domains(question, client.domains or self._net.list_search_domains()):
                 longer = replace_query_name(request.query, question, name)
-                found = (
+                upstream_reply = (
                     None if longer is None else await self._query_servers(servers, evolve(request, query=longer), until)
                 )
-                if found is not None and get_response_code(found) == ResponseCode.OK:
-                    return make_search_domain_reply(request, question, name, found)
+                if upstream_reply is not None and get_response_code(upstream_reply) == ResponseCode.OK:
+                    return make_search_domain_reply(request, question, name, upstream_reply)
             return reply
         finally:
             self._upstream_queries[request.asker] -= 1
@@ -215,7 +217,7 @@ class Resolver:
     async def _query_servers(self, servers: Sequence[str], request: DnsRequest, deadline: float) -> bytes | None:
         """Try the servers in order and return the first conclusive reply. Each gets an equal share of the remaining time."""
         # Never forward to our own gateways, which would loop.
-        gateways = [place.gateway for place in self._served]
+        gateways = [network.gateway for network in self._served]
         servers = [server for server in servers if server not in gateways]
         for tried, server in enumerate(servers):
             share_s = (deadline - trio.current_time()) / (len(servers) - tried)

@@ -76,14 +76,14 @@ class PendingJoins:
         error that the caller has not seen yet.
         """
         for later, request in tuple(self._waiting.items()):
-            found = [self._get_join_result(name) for name in request.names]
-            places = tuple(place for place in found if isinstance(place, NodeNetwork))
-            error = next((error for error in found if isinstance(error, SwarmError)), None)
-            if len(places) < len(found) and (error is None or error.text == request.said):
+            results = [self._get_join_result(name) for name in request.names]
+            networks = tuple(result for result in results if isinstance(result, NodeNetwork))
+            error = next((error for error in results if isinstance(error, SwarmError)), None)
+            if len(networks) < len(results) and (error is None or error.text == request.said):
                 continue
             del self._waiting[later]
             if error is None:
-                later.answer(places)
+                later.answer(networks)
             else:
                 later.fail(error)
 
@@ -117,13 +117,13 @@ class NetworkStateWriter:
     async def save(self) -> None:
         """Write the pending changes immediately."""
         names, self._unsaved = self._unsaved, {}
-        known = {name: self._table.get(name) for name in names}
-        if not known:
+        states = {name: self._table.get(name) for name in names}
+        if not states:
             return
         try:
             await self._store.record_networks(
-                [one.to_full_change() for one in known.values() if one is not None],
-                [name for name, one in known.items() if one is None],
+                [state.to_full_change() for state in states.values() if state is not None],
+                [name for name, state in states.items() if state is None],
             )
         except SwarmError as error:
             log.debug("could not save the DNS name table to disk: %s", error.text)

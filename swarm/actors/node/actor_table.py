@@ -261,5 +261,5 @@ def _build_base_description(node: NodeContext, underlay: Underlay, data_plane: D
 
 
 def _format_refused_ports(unavailable_ports: Mapping[PortKey, str]) -> tuple[tuple[str, str], ...]:
-    found = sorted((f"{port}/{protocol.value}", why) for (protocol, port), why in unavailable_ports.items())
-    return tuple(found[:REFUSED_PORTS_MAX])
+    entries = sorted((f"{port}/{protocol.value}", reason) for (protocol, port), reason in unavailable_ports.items())
+    return tuple(entries[:REFUSED_PORTS_MAX])

@@ -60,10 +60,10 @@ async def collect_young_generations() -> None:
     store, it would let hundreds of thousands accumulate and then collect them in one long pause.
     """
     while True:
-        began = trio.current_time()
+        started_at = trio.current_time()
         gc.collect(1)
         await trio.sleep(
-            GC_BUSY_INTERVAL_S if trio.current_time() - began >= GC_BUSY_THRESHOLD_S else GC_IDLE_INTERVAL_S
+            GC_BUSY_INTERVAL_S if trio.current_time() - started_at >= GC_BUSY_THRESHOLD_S else GC_IDLE_INTERVAL_S
         )
 
 
@@ -72,11 +72,11 @@ def run_daemon(config: NodeConfig, log_level: str, notify: StartupNotifier) -> N
     and a notification when the node is ready.
     """
     _set_up_logging(log_level)
-    own = [
+    own_sockets = [
         config.docker_socket or "",
         *(str(config.state_dir / name) for name in (DOCKER_SOCKET_NAME, CONTAINERS_SOCKET)),
     ]
-    ports = SystemPorts(raise_open_files_limit(), strip_own_docker_host(os.environ, own))
+    ports = SystemPorts(raise_open_files_limit(), strip_own_docker_host(os.environ, own_sockets))
     gc.set_threshold(*GC_THRESHOLDS)
     sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
 

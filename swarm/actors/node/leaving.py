@@ -142,7 +142,7 @@ class LeaveOperation:
         """Ask a manager to delete this node's record. A node that was just demoted has to find another manager first."""
         give_up_at = trio.current_time() + timeout_s
         while True:
-            news = self.news()
+            changed = self.news()
             try:
                 await self.agent.ask(LeaveSession(), timeout_s=REQUEST_TIMEOUT_S)
                 return
@@ -150,7 +150,7 @@ class LeaveOperation:
                 if error.code not in RETRYABLE_SESSION_ERRORS or trio.current_time() >= give_up_at:
                     raise
             with trio.move_on_after(LEAVE_NOTICE_RETRY_DELAY_S):
-                await news.wait()
+                await changed.wait()
 
     async def _deregister(self) -> None:
         self.sink.offer(LeaveProgress("removing this node from the cluster"))

@@ -118,9 +118,9 @@ async def _run_node_once(
         ) as links,
     ):
         dialler = AnonymousDialer(net, links)
-        made, founded = await establish_identity(config, ports, state, dialler, callbacks.waiting)
-        node = NodeContext(config, ports, state, made.node, made.credentials, net, router, links)
-        use_credentials(node, made.credentials)
+        identity, founded = await establish_identity(config, ports, state, dialler, callbacks.waiting)
+        node = NodeContext(config, ports, state, identity.node, identity.credentials, net, router, links)
+        use_credentials(node, identity.credentials)
         try:
             end = await _run_actors(resources, node, callbacks, founded, stop, trace)
         except* DialError:
@@ -163,9 +163,9 @@ async def _exit_on_stop(stop: trio.Event, lifecycle: LifecycleState) -> None:
 
 
 async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallbacks, is_new_cluster: bool) -> None:
-    shown, late_at = "", trio.current_time() + SLOW_START_WARNING_AFTER_S
+    last_state, late_at = "", trio.current_time() + SLOW_START_WARNING_AFTER_S
     while True:
-        news = node_actor.news
+        changed = node_actor.news
         status = await node_actor.read_status()
         if status.state == "ready":
             callbacks.ready(status, is_new_cluster)
@@ -173,8 +173,8 @@ async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallba
         if trio.current_time() >= late_at:
             callbacks.late(status.state)
             late_at = math.inf
-        if status.state != shown:
-            shown = status.state
-            callbacks.waiting(shown)
+        if status.state != last_state:
+            last_state = status.state
+            callbacks.waiting(last_state)
         with trio.move_on_after(STATUS_POLL_INTERVAL_S):
-            await news.wait()
+            await changed.wait()

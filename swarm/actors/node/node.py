@@ -150,10 +150,12 @@ class NodeActor(Actor):
         This method is called at the start of every session, and usually nothing is missing. A new root is trusted
         before a certificate from that root is requested.
         """
-        mine = self._node.credentials
-        if roots != mine.root_pem:
+        credentials = self._node.credentials
+        if roots != credentials.root_pem:
             self.offer("renewer", TrustRoots(roots))
-        is_old = required.issuer and required.issuer != hash_issuer_key(mine.certificate_pem, mine.root_pem)
+        is_old = required.issuer and required.issuer != hash_issuer_key(
+            credentials.certificate_pem, credentials.root_pem
+        )
         if required.role is not self._facts.role or is_old or required != self._last_renewal_request:
             self._last_renewal_request = required
             self.offer("renewer", required)
@@ -214,9 +216,9 @@ class NodeActor(Actor):
         try:
             if "agent" in self.actors:
                 agent = await self.actors["agent"].ask(GetAgentStatus(), timeout_s=STATUS_TIMEOUT_S)
-            life = self.manager
-            if life is not None and life.context is not None:
-                raft = await life.context.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
+            handle = self.manager
+            if handle is not None and handle.context is not None:
+                raft = await handle.context.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
         except SwarmError as error:
             log.debug("status is incomplete: %s", error.text)
         return self._build_status_view(agent, raft)
@@ -256,10 +258,10 @@ class NodeActor(Actor):
         )
 
     def _collect_notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
-        life = self.manager
-        found = [life.note if life is not None else self.kept_log, raft.problem if raft is not None else ""]
-        found += agent.notes if agent is not None else ()
-        return tuple(text for text in found if text)
+        handle = self.manager
+        notes = [handle.note if handle is not None else self.kept_log, raft.problem if raft is not None else ""]
+        notes += agent.notes if agent is not None else ()
+        return tuple(text for text in notes if text)
 
     def _describe_state(self, agent: AgentStatus | None, raft: RaftStatusView | None = None) -> str:
         if self._facts.end is not None:
@@ -267,12 +269,12 @@ class NodeActor(Actor):
         if agent is not None and agent.refused:
             return f"registration refused by the managers: {agent.refused}"
         if self._facts.role is PeerRole.MANAGER:
-            life = self.manager
-            if life is None:
+            handle = self.manager
+            if handle is None:
                 return "leaving the managers"
-            if life.context is None:
+            if handle.context is None:
                 return self._waiting
-            if not life.ready.is_set():
+            if not handle.ready.is_set():
                 return "; ".join([NO_LEADER_MESSAGE, *(_iter_raft_problems(raft) if raft is not None else ())])
         elif self.manager is not None:
             return "leaving the managers"  # The certificate already says worker, but the manager scope is still open.

@@ -146,7 +146,7 @@ class RoleStateMachine:
 
         facts, front = self._facts, self._front
         facts.removed = False
-        life = front.manager = ManagerHandle(
+        handle = front.manager = ManagerHandle(
             front.set_manager_wait_reason,
             front.say,
             removed=lambda: facts.set(removed=True),
@@ -155,9 +155,9 @@ class RoleStateMachine:
         refused = ""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._stop_manager_when_required, life)
-                nursery.start_soon(front.notify_when_set, life.ready)
-                await run_manager(self._scope, self._node, life)
+                nursery.start_soon(self._stop_manager_when_required, handle)
+                nursery.start_soon(front.notify_when_set, handle.ready)
+                await run_manager(self._scope, self._node, handle)
                 nursery.cancel_scope.cancel()
         except* (DialError, StateDirError) as errors:
             if not self._has_served:
@@ -172,7 +172,7 @@ class RoleStateMachine:
         self._has_served = True
         front.manager = None
         # If the scope closed for any reason other than shutdown, an address change or a clone, the node has left Raft.
-        self._is_expelled = facts.end is None and not life.moved and not facts.is_copy
+        self._is_expelled = facts.end is None and not handle.moved and not facts.is_copy
 
     async def _stop_manager_when_required(self, handle: ManagerHandle) -> None:
         def should_stop_manager(lifecycle_state: LifecycleState) -> bool:
@@ -218,7 +218,7 @@ class RoleStateMachine:
         node = self._node
         node.save_best_effort(evolve(node.file, raft_id=RaftId(0)))
         node.state.erase_raft()
-        while (known := node.state.node()) is not None and known.raft_id and self._facts.end is None:
+        while (node_file := node.state.node()) is not None and node_file.raft_id and self._facts.end is None:
             # The disk was too full even for the small node file, so retry now that the log is gone.
             try:
                 node.state.save_node(node.file)

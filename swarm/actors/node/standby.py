@@ -105,23 +105,23 @@ class StandbyHandlers:
 
     async def handle_init(self, request: HttpRequest, body: Any) -> HandlerResult:
         """Create a cluster, and respond with the new node's ID."""
-        asked = parse_init_request(body, self._interfaces)
+        init_request = parse_init_request(body, self._interfaces)
         config = evolve(
-            self._build_config(asked.addresses),
-            availability=asked.availability,
-            new_cluster=asked.settings,
-            root_certificate=asked.root.certificate,
-            root_key=asked.root.key,
-            signers=asked.root.signers,
+            self._build_config(init_request.addresses),
+            availability=init_request.availability,
+            new_cluster=init_request.settings,
+            root_certificate=init_request.root.certificate,
+            root_key=init_request.root.key,
+            signers=init_request.root.signers,
         )
         return await self._request_start(config)
 
     async def handle_join(self, request: HttpRequest, body: Any) -> HandlerResult:
         """Join a cluster."""
-        asked = parse_join_request(body, self._interfaces)
-        target = JoinTarget(asked.managers[0], asked.token, asked.managers[1:])
+        join_request = parse_join_request(body, self._interfaces)
+        target = JoinTarget(join_request.managers[0], join_request.token, join_request.managers[1:])
         return await self._request_start(
-            evolve(self._build_config(asked.addresses), availability=asked.availability, join=target)
+            evolve(self._build_config(join_request.addresses), availability=join_request.availability, join=target)
         )
 
     def _build_config(self, addresses: NodeAddresses) -> NodeConfig:
@@ -173,16 +173,18 @@ async def _run_standby_loop(
 ) -> None:
     """Start a node whenever a client asks to create or join a cluster, one node at a time, until the daemon has to stop."""
     outside = FallbackHandler(build_standby_status(config, ports, resources.state), stop)
-    places = choose_host_socket(resources.state, config.docker_socket or "", config.docker_group or "")
+    socket_configs = choose_host_socket(resources.state, config.docker_socket or "", config.docker_group or "")
     end, refuse = ExitReason.LEFT, _noop_refusal_callback
     while end is ExitReason.LEFT:
         await nursery.start(_serve_until_node_starts, ports, resources, outside)
         standby = StandbyHandlers(config, ports.get_interface_address)
-        failure = await resources.docker.serve_routes(places, standby.routes(), standby.state, NOT_IN_CLUSTER_REJECTION)
+        failure = await resources.docker.serve_routes(
+            socket_configs, standby.routes(), standby.state, NOT_IN_CLUSTER_REJECTION
+        )
         if failure is not None:
             raise failure
         refuse()  # Refuse the previous request only now, when the client can retry it.
-        callbacks.standby(places[0].path)
+        callbacks.standby(socket_configs[0].path)
         await wait_for_any(standby.wished, stop)
         if standby.wish is None:
             return

@@ -79,9 +79,9 @@ class StartingBackends:
         """Exclude a new task from routing and return its TCP ports. The caller must call `wait_until_listening` for
         each port.
         """
-        ways = [way for way in backend.ways if way.protocol is PortProtocol.TCP]
-        self._excluded.update((backend.id, way.key) for way in ways)
-        return ways
+        mappings = [mapping for mapping in backend.ways if mapping.protocol is PortProtocol.TCP]
+        self._excluded.update((backend.id, mapping.key) for mapping in mappings)
+        return mappings
 
     def filter_ready(self, port: PortKey, backends: Iterable[Backend]) -> list[Backend]:
         """Return the backends of this port that are not excluded."""

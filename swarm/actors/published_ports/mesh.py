@@ -118,8 +118,8 @@ class Mesh(Actor):
     def _watch_new_backends(self, backends: Iterable[Backend]) -> None:
         for backend in backends:
             if backend.node in self._local_nodes:
-                for way in self._starting.add(backend):
-                    self.job(self._admit_when_listening, backend, way)
+                for mapping in self._starting.add(backend):
+                    self.job(self._admit_when_listening, backend, mapping)
 
     async def _admit_when_listening(self, backend: Backend, port_mapping: PortMapping) -> None:
         await self._starting.wait_until_listening(backend, port_mapping)
@@ -203,9 +203,13 @@ class Mesh(Actor):
     async def _resolve_hosts(self) -> None:
         failures = 0
         while True:
-            found = {number: await self._resolve_host(host) for number, host in self._table.get_node_hosts().items()}
-            await self.call_in_turn(self._set_hosts, {number: address for number, address in found.items() if address})
-            if all(found.values()):
+            addresses = {
+                number: await self._resolve_host(host) for number, host in self._table.get_node_hosts().items()
+            }
+            await self.call_in_turn(
+                self._set_hosts, {number: address for number, address in addresses.items() if address}
+            )
+            if all(addresses.values()):
                 return
             failures += 1
             await trio.sleep(compute_backoff_delay_s(RETRY_S, RETRY_S_MAX, failures))
@@ -231,12 +235,12 @@ class Mesh(Actor):
 
     def _request_tunnels(self, is_used: bool) -> None:
         peers = frozenset(peer for peer in self._table.peers.values() if peer.id != self._node_id)
-        wanted = (
+        requirements = (
             TunnelRequirements(self._local_node_number, peers, frozenset({self._table.port}))
             if is_used and self._local_node_number
             else TunnelRequirements()
         )
-        self._underlay.set_requirements("mesh", wanted)
+        self._underlay.set_requirements("mesh", requirements)
 
     def _handle_update_result(self, outcome: bool | LinkError) -> None:
         """Schedule a full rebuild after a failure, and notify the managers if the failure persists."""

@@ -142,8 +142,8 @@ class RaftClients:
         """Fail the proposals that were held back during a leadership transfer, because there is now no leader. If they
         were kept, they might be proposed hours later.
         """
-        held, self._held_proposals = self._held_proposals, deque()
-        for _, later in held:
+        proposals, self._held_proposals = self._held_proposals, deque()
+        for _, later in proposals:
             later.fail(make_no_leader_error())
 
     def complete_transfers(self) -> None:
@@ -156,12 +156,12 @@ class RaftClients:
             return
         done = not raft.is_leader
         waiting, self._transfers = self._transfers, []
-        for target, asked in waiting:
+        for target, deferred_reply in waiting:
             if done:
-                asked.answer(None)
+                deferred_reply.answer(None)
             else:
                 text = f"member {target:x} did not take over leadership in time; this member is still the leader"
-                asked.fail(SwarmError(ErrorCode.TIMEOUT, text))
+                deferred_reply.fail(SwarmError(ErrorCode.TIMEOUT, text))
         while self._held_proposals:
             request, later = self._held_proposals.popleft()
             try:

@@ -61,8 +61,10 @@ class LeadershipPublisher:
             removed=raft.is_removed,
         )
         if self._current != before:
-            what = "this member is the leader" if leads else f"the leader is {self._current.leader_node or 'unknown'}"
-            log.info("term %d: %s", raft.term, what)
+            message = (
+                "this member is the leader" if leads else f"the leader is {self._current.leader_node or 'unknown'}"
+            )
+            log.info("term %d: %s", raft.term, message)
             self._lagging_watchers = []
             self._notify_watchers(self._watchers)
         return before.leader == self._id != self._current.leader

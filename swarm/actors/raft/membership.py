@@ -145,14 +145,16 @@ class MembershipActor(Actor):
 
     def _generate_raft_id(self, view: RaftStatusView) -> RaftId:
         """Return a random Raft ID, so that IDs are never reused. The core rejects the IDs of removed members."""
-        present = {member.raft_id for member in view.members}
-        while (raft_id := self._entropy.integer(1, RAFT_ID_MAX)) in present:
+        used_ids = {member.raft_id for member in view.members}
+        while (raft_id := self._entropy.integer(1, RAFT_ID_MAX)) in used_ids:
             pass
         return RaftId(raft_id)
 
     async def _build_join_reply(self, raft_id: RaftId) -> JoinRaftResult:
         view = await self._require_leader()
-        members = [RaftPeer(RaftId(one.raft_id), one.node_id, one.address, one.learner) for one in view.members]
+        members = [
+            RaftPeer(RaftId(member.raft_id), member.node_id, member.address, member.learner) for member in view.members
+        ]
         return JoinRaftResult(raft_id, tuple(members))
 
     # --- leaving ---------------------------------------------------------------------------------------------------

@@ -128,12 +128,16 @@ class RaftPeers:
         if membership is self._membership:
             return
         self._membership = membership
-        wanted = {RaftId(one.raft_id): one for one in membership.members if one.raft_id != self._local_member.raft_id}
-        for raft_id, one in wanted.items():
+        members = {
+            RaftId(member.raft_id): member
+            for member in membership.members
+            if member.raft_id != self._local_member.raft_id
+        }
+        for raft_id, member in members.items():
             self._unknown_peers.pop(raft_id, None)
-            self._connect(RaftPeer(raft_id, NodeId(one.node_id), one.address, one.learner))
+            self._connect(RaftPeer(raft_id, NodeId(member.node_id), member.address, member.learner))
         for raft_id, peer in self._peers.items():
-            if raft_id not in wanted and raft_id not in self._unknown_peers and not peer.leaving:
+            if raft_id not in members and raft_id not in self._unknown_peers and not peer.leaving:
                 peer.leaving = True
                 self._host.job(self._close_after_linger, peer, name=f"farewell {raft_id:x}")
 
@@ -143,14 +147,14 @@ class RaftPeers:
         `member.node_id` comes from the sender's certificate and authenticates the member, so the new address can be
         tried immediately.
         """
-        known = self._peers.get(member.raft_id)
+        existing = self._peers.get(member.raft_id)
         if member.raft_id == self._local_member.raft_id or not member.address:
             return
-        if known is not None and known.member.address == member.address:
+        if existing is not None and existing.member.address == member.address:
             return
         if self._membership is not None and self._membership.find(member.raft_id) is not None:
-            if known is not None and known.member.node_id == member.node_id:
-                known.claimed = member.address
+            if existing is not None and existing.member.node_id == member.node_id:
+                existing.claimed = member.address
             return
         if member.raft_id not in self._unknown_peers and len(self._unknown_peers) >= UNKNOWN_PEERS_MAX:
             oldest = next(iter(self._unknown_peers))
@@ -160,13 +164,13 @@ class RaftPeers:
         self._connect(member)
 
     def _connect(self, member: RaftPeer) -> None:
-        known = self._peers.get(member.raft_id)
-        if known is not None:
-            known.leaving = False
-            if known.member.address == member.address:
-                known.member = member
+        existing = self._peers.get(member.raft_id)
+        if existing is not None:
+            existing.leaving = False
+            if existing.member.address == member.address:
+                existing.member = member
                 return
-            known.scope.cancel()
+            existing.scope.cancel()
         peer = self._peers[member.raft_id] = _PeerConnection(member, trio.CancelScope())
         peer.scope = self._host.job(self._maintain_link, peer, name=f"link {member.raft_id:x}")
 

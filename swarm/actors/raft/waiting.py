@@ -56,10 +56,10 @@ class PendingProposals:
         if not by_index:
             return
         for entry in entries:
-            found = by_index.pop(entry.index, None)
-            if found is None:
+            proposal = by_index.pop(entry.index, None)
+            if proposal is None:
                 continue
-            term, later, with_index = found
+            term, later, with_index = proposal
             if term != entry.term:
                 later.fail(make_not_committed_error())
             else:

@@ -42,7 +42,9 @@ async def encode_snapshot(objects: Sequence[StoreObject]) -> tuple[bytes, ...]:
         buffer += len(piece).to_bytes(_LENGTH_PREFIX_BYTES, "big")
         buffer += piece
         full = len(buffer) - len(buffer) % SNAPSHOT_CHUNK_BYTES
-        chunks += [bytes(buffer[at : at + SNAPSHOT_CHUNK_BYTES]) for at in range(0, full, SNAPSHOT_CHUNK_BYTES)]
+        chunks += [
+            bytes(buffer[start : start + SNAPSHOT_CHUNK_BYTES]) for start in range(0, full, SNAPSHOT_CHUNK_BYTES)
+        ]
         del buffer[:full]
         await trio.lowlevel.checkpoint()
     return (*chunks, bytes(buffer)) if buffer else tuple(chunks)
@@ -51,14 +53,14 @@ async def encode_snapshot(objects: Sequence[StoreObject]) -> tuple[bytes, ...]:
 def _split_into_snapshot_segments(objects: Sequence[StoreObject]) -> Iterator[Sequence[StoreObject]]:
     """Split the objects into segments of `SNAPSHOT_SEGMENT_OBJECTS_MAX`, or fewer if the objects are large."""
     start = size_bytes = 0
-    for at, it in enumerate(objects):
-        if isinstance(it, ClusterFile):
-            size_bytes += len(it.data)
-        elif isinstance(it, AuditPage):
-            size_bytes += AUDIT_PAGE_SIZE_MULTIPLIER * it.size_bytes
-        if at + 1 - start == SNAPSHOT_SEGMENT_OBJECTS_MAX or size_bytes >= SNAPSHOT_SEGMENT_TARGET_BYTES:
-            yield objects[start : at + 1]
-            start, size_bytes = at + 1, 0
+    for index, obj in enumerate(objects):
+        if isinstance(obj, ClusterFile):
+            size_bytes += len(obj.data)
+        elif isinstance(obj, AuditPage):
+            size_bytes += AUDIT_PAGE_SIZE_MULTIPLIER * obj.size_bytes
+        if index + 1 - start == SNAPSHOT_SEGMENT_OBJECTS_MAX or size_bytes >= SNAPSHOT_SEGMENT_TARGET_BYTES:
+            yield objects[start : index + 1]
+            start, size_bytes = index + 1, 0
     if start < len(objects):
         yield objects[start:]
 
@@ -80,13 +82,13 @@ def _iter_snapshot_segments(chunks: Sequence[bytes]) -> Iterator[bytes]:
     buffer = bytearray(chunks[0][1:])
     for chunk in (*chunks[1:], b""):
         buffer += chunk
-        at = 0
-        while len(buffer) - at >= _LENGTH_PREFIX_BYTES:
-            end = at + _LENGTH_PREFIX_BYTES + int.from_bytes(buffer[at : at + _LENGTH_PREFIX_BYTES], "big")
+        offset = 0
+        while len(buffer) - offset >= _LENGTH_PREFIX_BYTES:
+            end = offset + _LENGTH_PREFIX_BYTES + int.from_bytes(buffer[offset : offset + _LENGTH_PREFIX_BYTES], "big")
             if end > len(buffer):
                 break
-            yield bytes(buffer[at + _LENGTH_PREFIX_BYTES : end])
-            at = end
-        del buffer[:at]
+            yield bytes(buffer[offset + _LENGTH_PREFIX_BYTES : end])
+            offset = end
+        del buffer[:offset]
     if buffer:
         raise CodecError("the snapshot's last segment is truncated")

@@ -172,7 +172,9 @@ class StoreActor(Actor):
         now = audited.record.at if self._clock is None else self._clock.now()
         records = [record_transaction(self._store, group, audited.record, now) for group in proposal.groups]
         if not self._store.audit.older_managers:
-            proposal.groups = [(*group, AppendAudit(it)) for group, it in zip(proposal.groups, records, strict=True)]
+            proposal.groups = [
+                (*group, AppendAudit(record)) for group, record in zip(proposal.groups, records, strict=True)
+            ]
         audited.is_proposed = True
 
         def log_committed_records(results: TransactionResults) -> None:
@@ -207,14 +209,14 @@ class StoreActor(Actor):
             )
             proposal.fail(SwarmError(ErrorCode.INVALID, text))
             return
-        began = trio.current_time()
+        started_at = trio.current_time()
         try:
             self._raft.deliver(
                 Propose(data, proposal.term),
                 caller=LOCAL_CALLER,
                 deadline=NO_DEADLINE,
                 chain=NO_CHAIN,
-                on_done=lambda call: self._on_propose_done(number, call, began),
+                on_done=lambda call: self._on_propose_done(number, call, started_at),
             )
         except SwarmError as error:  # The Raft member has exited.
             self._proposals.pop_entry(number)
@@ -234,9 +236,9 @@ class StoreActor(Actor):
         """Report a log entry's failure to the proposer. If the entry is later committed anyway, it is decoded and
         applied normally.
         """
-        found = self._proposals.pop_entry(message.number)
-        if found is not None:
-            proposal, _ = found
+        entry = self._proposals.pop_entry(message.number)
+        if entry is not None:
+            proposal, _ = entry
             proposal.fail(message.error)
 
     # --- applying --------------------------------------------------------------------------------------------------

@@ -58,17 +58,17 @@ class TunnelKeyring:
 
         A key is published only after its device exists.
         """
-        before = own = self.own
-        self._old_device_activity = track_old_device_activity(self._old_device_activity, own, devices, now)
+        before = keys = self.own
+        self._old_device_activity = track_old_device_activity(self._old_device_activity, keys, devices, now)
         expiry_s = self.settings.expiry_s
-        if needs_new_key(own, self.settings.generation, expiry_s if remotes else math.inf, now):
-            own = (*own, self._generate_key(own[-1].generation + 1))
-        elif can_retire_old_key(own, remotes, devices, self._old_device_activity, expiry_s, now):
-            own = own[-1:]
+        if needs_new_key(keys, self.settings.generation, expiry_s if remotes else math.inf, now):
+            keys = (*keys, self._generate_key(keys[-1].generation + 1))
+        elif can_retire_old_key(keys, remotes, devices, self._old_device_activity, expiry_s, now):
+            keys = keys[-1:]
         # Persist the keys before using them, so that a restart cannot lose a key that peers know.
-        if own != before and self._save(own):
-            self.own = own
-            if len(own) < len(before):
+        if keys != before and self._save(keys):
+            self.own = keys
+            if len(keys) < len(before):
                 log.info("rotated this node's tunnel key")
         self._publish_public_keys([key for key in self.own if not remotes or _has_device(devices, key)])
         return self.own != before

@@ -116,14 +116,14 @@ class Underlay:
 
         An encrypted network includes only the nodes that are reachable through a tunnel.
         """
-        known = {id: host for id, host in hosts.items() if host}
+        resolved_hosts = {id: host for id, host in hosts.items() if host}
         if network.is_encrypted:
-            inside = {self._reached[id][":" in host] for id, host in known.items() if id in self._reached}
+            inside = {self._reached[id][":" in host] for id, host in resolved_hosts.items() if id in self._reached}
             return evolve(network, spare=TUNNEL_OVERHEAD_BYTES), frozenset(inside)
-        plain = tuple(sorted(host for id, host in known.items() if self.has_working_tunnel(id)))
+        plain = tuple(sorted(host for id, host in resolved_hosts.items() if self.has_working_tunnel(id)))
         spare = 0 if self.why_not else TUNNEL_OVERHEAD_BYTES
         return evolve(network, spare=spare, plain=plain), frozenset(
-            [self.get_peer_address(*each) for each in known.items()]
+            [self.get_peer_address(*item) for item in resolved_hosts.items()]
         )
 
     def list_unreachable(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
@@ -132,7 +132,7 @@ class Underlay:
         """
         if self.why_not:
             return frozenset(), frozenset()
-        peers = frozenset[NetworkPeer]().union(*(wanted.peers for wanted in self.wanted.values()))
+        peers = frozenset[NetworkPeer]().union(*(requirements.peers for requirements in self.wanted.values()))
         keyed = {peer.id for peer in peers if peer.keys and has_mesh_address(peer.number)}
         return frozenset(keyed - self._reached.keys()), frozenset((keyed & self._reached.keys()) - self._open)
 

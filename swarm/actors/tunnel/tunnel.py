@@ -74,12 +74,12 @@ class _TunnelState:
     @property
     def me(self) -> NodeNumber:
         """This node's number, or 0 if it does not have one yet."""
-        return max([each.me for _, each in self.wanted], default=NodeNumber(0))
+        return max([requirements.me for _, requirements in self.wanted], default=NodeNumber(0))
 
     @property
     def wanted_ports(self) -> frozenset[int]:
         """The UDP ports that the rules should allow."""
-        return frozenset[int]().union(*(each.ports for _, each in self.wanted))
+        return frozenset[int]().union(*(requirements.ports for _, requirements in self.wanted))
 
 
 class TunnelActor(Actor):
@@ -162,10 +162,10 @@ class TunnelActor(Actor):
             return None
         jump = self._state.jump.observe(self._clock.now(), self._clock.monotonic())
         self._state = evolve(self._state, own=self._keys.own, jump=jump)
-        wanted = frozenset(self._underlay.wanted.items())
-        if wanted != self._state.wanted or self._clock.monotonic() >= self._resolved_at + REFRESH_INTERVAL_S:
+        requirements = frozenset(self._underlay.wanted.items())
+        if requirements != self._state.wanted or self._clock.monotonic() >= self._resolved_at + REFRESH_INTERVAL_S:
             self._resolved_at = self._clock.monotonic()
-            self._state = evolve(self._state, wanted=wanted, remotes=None, ways=frozenset())
+            self._state = evolve(self._state, wanted=requirements, remotes=None, ways=frozenset())
         return partial(self._reconcile, self._state)
 
     async def _reconcile(self, state: _TunnelState) -> tuple[WireGuardDevices, _TunnelState]:
@@ -217,28 +217,32 @@ class TunnelActor(Actor):
         """Probe the tunnels, and return the nodes that replied to this probe or to an earlier probe. Earlier replies
         count because a peer's daemon may be down temporarily.
         """
-        found = find_reachable_addresses(state.own, remotes, devices, state.jump.adjust_time(self._clock.now()))
-        asked = {addresses[":" in remotes[id].host]: id for id, addresses in found.items() if id not in state.open}
-        answered = await self._devices.probe(asked) if asked else ()
-        return state.open.intersection(remotes).union(asked[address] for address in answered)
+        reachable = find_reachable_addresses(state.own, remotes, devices, state.jump.adjust_time(self._clock.now()))
+        probe_targets = {
+            addresses[":" in remotes[id].host]: id for id, addresses in reachable.items() if id not in state.open
+        }
+        answered = await self._devices.probe(probe_targets) if probe_targets else ()
+        return state.open.intersection(remotes).union(probe_targets[address] for address in answered)
 
     async def _find_remote_nodes(self, state: _TunnelState) -> Mapping[NodeId, TunnelRemote]:
         """Return the nodes on other hosts that have tunnel keys and tunnel addresses."""
         # Networks and the mesh learn of a node's keys at different times. Sort so that the newest keys win, whatever
         # the set order.
-        known = [peer for _, wanted in sorted(state.wanted, key=lambda item: item[0]) for peer in wanted.peers]
-        known.sort(key=lambda peer: (peer.id, [key.generation for key in reversed(peer.keys)]))
-        peers = {peer.id: peer for peer in known}
+        candidates = [
+            peer for _, requirements in sorted(state.wanted, key=lambda item: item[0]) for peer in requirements.peers
+        ]
+        candidates.sort(key=lambda peer: (peer.id, [key.generation for key in reversed(peer.keys)]))
+        peers = {peer.id: peer for peer in candidates}
         usable = {
             id: peer for id, peer in peers.items() if peer.keys and peer.address and has_mesh_address(peer.number)
         }
-        here = await self._devices.list_local_addresses() if usable else frozenset()
-        found: dict[NodeId, TunnelRemote] = {}
+        local_addresses = await self._devices.list_local_addresses() if usable else frozenset()
+        remotes: dict[NodeId, TunnelRemote] = {}
         for id, peer in usable.items():
             host = await self._resolve_host(peer.address)
-            if host and host not in here:
-                found[id] = TunnelRemote(peer.number, host, peer.keys)
-        return found
+            if host and host not in local_addresses:
+                remotes[id] = TunnelRemote(peer.number, host, peer.keys)
+        return remotes
 
     def _log_problem(self, problem: str) -> None:
         log.warning("temporarily unable to set up tunnels to other nodes: %s", problem)

@@ -64,17 +64,19 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
     @handles(Committed)
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
         """Track the calls in progress, and send updated work to the affected nodes."""
-        calls = {one.call.ticket: one.id for one in message.view.volumes.of_drivers.all() if one.call is not None}
-        for ticket in self._issued_at.keys() - calls.keys():
-            del self._issued_at[ticket]
-            self._unstarted.discard(ticket)
-        for ticket, name in calls.items():
-            if ticket not in self._issued_at:
-                self._issued_at[ticket] = self._clock.monotonic()
+        calls = {
+            volume.call.ticket: volume.id for volume in message.view.volumes.of_drivers.all() if volume.call is not None
+        }
+        for call_token in self._issued_at.keys() - calls.keys():
+            del self._issued_at[call_token]
+            self._unstarted.discard(call_token)
+        for call_token, name in calls.items():
+            if call_token not in self._issued_at:
+                self._issued_at[call_token] = self._clock.monotonic()
                 # A call in the initial snapshot may already have been permitted by the previous leader.
-                self._unstarted.update(() if message.is_initial else (ticket,))
-                self.call_later(CSI_CALL_EXPIRY_S, self._expire_call, name, ticket)
-        changed = [one for event in message.events for one in (event.before, event.after)]
+                self._unstarted.update(() if message.is_initial else (call_token,))
+                self.call_later(CSI_CALL_EXPIRY_S, self._expire_call, name, call_token)
+        changed = [obj for event in message.events for obj in (event.before, event.after)]
         self._notify_nodes(
             message.view, self._followers if message.is_initial else set().union(*map(_find_affected_nodes, changed))
         )
@@ -212,20 +214,20 @@ def build_csi_assignments(view: StoreView, node: NodeId) -> api.CsiAssignments:
     that the node needs.
     """
     attached: list[api.CsiAssignment] = []
-    gone: list[api.CsiAssignment] = []
+    released: list[api.CsiAssignment] = []
     calls: list[api.CsiAssignment] = []
     for volume in view.volumes.of_drivers.all():
-        own, call = volume.find_claim(node), volume.call
-        if own is not None and own.step is CsiClaimPhase.ATTACHED:
-            attached.append(_build_assignment(view, volume, own))
-        elif own is not None and own.step is CsiClaimPhase.RELEASING:
-            gone.append(api.CsiAssignment(_trim_volume_for_node(volume, own)))
+        node_claim, call = volume.find_claim(node), volume.call
+        if node_claim is not None and node_claim.step is CsiClaimPhase.ATTACHED:
+            attached.append(_build_assignment(view, volume, node_claim))
+        elif node_claim is not None and node_claim.step is CsiClaimPhase.RELEASING:
+            released.append(api.CsiAssignment(_trim_volume_for_node(volume, node_claim)))
         if call is not None and call.node_id == node:
             claim = volume.find_claim(call.claim)
             calls.append(
                 _build_assignment(view, volume, None if claim is None else evolve(claim, context={}), with_call=True)
             )
-    return api.CsiAssignments(tuple(attached), tuple(gone), tuple(calls))
+    return api.CsiAssignments(tuple(attached), tuple(released), tuple(calls))
 
 
 def _trim_volume_for_node(volume: CsiVolume, claim: CsiClaim | None, *, with_call: bool = False) -> CsiVolume:
@@ -243,9 +245,9 @@ def _build_assignment(
             secrets[key] = file.data.decode(errors="replace").rstrip("\n")
     topology = Topology()
     # A new volume is created in the topology of the node with its oldest consumer.
-    if with_call and not volume.handle and (places := find_csi_consumers(view, volume.id)):
-        there = find_plugin_description(
-            view.node(min(places, key=lambda id: places[id][0].created_at)), volume.spec.driver
+    if with_call and not volume.handle and (consumers := find_csi_consumers(view, volume.id)):
+        plugin = find_plugin_description(
+            view.node(min(consumers, key=lambda id: consumers[id][0].created_at)), volume.spec.driver
         )
-        topology = topology if there is None else there.topology
+        topology = topology if plugin is None else plugin.topology
     return api.CsiAssignment(_trim_volume_for_node(volume, claim, with_call=with_call), secrets, topology)

@@ -111,7 +111,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
                 return (), api.TaskAdmission()
             now, ids = self._clock.now(), self._manager.entropy
             decision = admit_task(view, node, task, directories, now, ids, is_starting=request.is_starting)
-            promotions = tuple([build_promotion_request(name, home) for name, home in decision.promotions])
+            promotions = tuple([build_promotion_request(name, primary) for name, primary in decision.promotions])
             return decision.changes, api.TaskAdmission(decision.wait_reason, promotions)
 
         self._commit_report_and_reply(turn, decide)
@@ -143,11 +143,11 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         node, error = self._get_calling_node(turn), truncate_status_text(request.error)
 
         def decide(view: StoreView) -> Transaction:
-            ticket, now = request.ticket, self._clock.now()
+            token, now = request.ticket, self._clock.now()
             if request.is_given_up:
-                return abort_replication_round(view, ticket, node, error, now)
+                return abort_replication_round(view, token, node, error, now)
             return apply_round_report(
-                view, ticket, node, now, age_s=request.age_s, paused_s=request.paused_s, error=error
+                view, token, node, now, age_s=request.age_s, paused_s=request.paused_s, error=error
             )
 
         self._commit_report(turn, decide)

@@ -109,10 +109,10 @@ class NodeDirectories:
         is_due = trio.current_time() >= self._sent_at + REPORT_REFRESH_INTERVAL_S
         if is_due:
             self._cache.invalidate_unmodified()
-        found = await self._run_storage_procedure(
+        directories = await self._run_storage_procedure(
             partial(procedures.scan, cache=self._cache, volumes_to_measure=self._measured)
         )
-        if is_due or found != self._sent:
+        if is_due or directories != self._sent:
             await self.report()
 
     async def report(self) -> None:
@@ -198,7 +198,7 @@ class NodeDirectories:
         async with self._sending:
             self._cache.invalidate_unmodified(volumes)
             directories = await self._scan_with_cached_sizes(volumes)
-            if directories != tuple(one for one in self._sent or () if one.volume in volumes):
+            if directories != tuple(directory for directory in self._sent or () if directory.volume in volumes):
                 self._sent = None  # the leader applies this scan too
             request = AdmitTask(workload.task_id, volumes, directories, is_starting)
             try:

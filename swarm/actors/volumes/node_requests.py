@@ -42,27 +42,27 @@ VolumeRequest: TypeAlias = (
 
 def build_requests_by_node(view: StoreView) -> dict[NodeId, api.VolumeRequests]:
     """Return the volume requests of each node that has any."""
-    found: defaultdict[NodeId, list[VolumeRequest]] = defaultdict(list)
+    requests_by_node: defaultdict[NodeId, list[VolumeRequest]] = defaultdict(list)
     rounds: defaultdict[ReplicationRound, list[Volume]] = defaultdict(list)
     failovers: defaultdict[VolumeFailover, list[Volume]] = defaultdict(list)
     for volume in view.volumes.all():
         for node_id, order in (*_build_marker_requests(view, volume), *_build_move_requests(view, volume)):
-            found[node_id].append(order)
+            requests_by_node[node_id].append(order)
         if volume.copies.round is not None:
             rounds[evolve(volume.copies.round, error="")].append(volume)
         if volume.copies.recovery is not None:
             failovers[evolve(volume.copies.recovery, error="", successor="")].append(volume)
     for round, volumes in rounds.items():
         for node_id, order in _build_replication_requests(view, round, volumes):
-            found[node_id].append(order)
+            requests_by_node[node_id].append(order)
     for recovery, volumes in failovers.items():
-        names = tuple([one.name for one in volumes])
-        successors = tuple([one.copies.recovery.successor for one in volumes if one.copies.recovery])
+        names = tuple([volume.name for volume in volumes])
+        successors = tuple([volume.copies.recovery.successor for volume in volumes if volume.copies.recovery])
         order = api.ReplicaFailoverRequest(
             names, recovery.moment, format_utc_date(recovery.began_at), successors if all(successors) else ()
         )
-        found[recovery.node_id].append(order)
-    return {id: _group_by_type(orders) for id, orders in found.items()}
+        requests_by_node[recovery.node_id].append(order)
+    return {id: _group_by_type(orders) for id, orders in requests_by_node.items()}
 
 
 def build_promotion_request(name: str, primary: VolumePrimary) -> api.PromotionRequest:
@@ -76,11 +76,11 @@ def build_promotion_request(name: str, primary: VolumePrimary) -> api.PromotionR
 def _build_marker_requests(view: StoreView, volume: Volume) -> Iterator[tuple[NodeId, VolumeRequest]]:
     for node, lost in find_returned_nodes(view, volume):
         yield node.id, api.VolumeQuarantineRequest(volume.name, lost.name, lost.token)
-    for home in volume.homes:
+    for primary in volume.homes:
         # An empty volume is created only for a task, so that an operator can still put data there first.
-        has_data = not is_awaiting_first_use(home) or find_directory(volume, home.node_id) is not None
-        if home.node_id and has_data and is_promotion_due(view, volume, home):
-            yield home.node_id, build_promotion_request(volume.name, home)
+        has_data = not is_awaiting_first_use(primary) or find_directory(volume, primary.node_id) is not None
+        if primary.node_id and has_data and is_promotion_due(view, volume, primary):
+            yield primary.node_id, build_promotion_request(volume.name, primary)
     for deletion in volume.deletions:
         # The node may return long after the deletion was requested, when the primary that justified it is gone.
         if not deletion.error and not find_prune_obstacle(view, volume):
@@ -89,7 +89,7 @@ def _build_marker_requests(view: StoreView, volume: Volume) -> Iterator[tuple[No
                 api.DirectoryDeletionRequest(volume.name, deletion.location, deletion.token, deletion.is_forced),
             )
     if conflicts := find_conflicts(volume):
-        yield from ((id, volume.name) for id in (*volume.nodes, *(one.node_id for one in conflicts)))
+        yield from ((id, volume.name) for id in (*volume.nodes, *(directory.node_id for directory in conflicts)))
 
 
 def _build_move_requests(view: StoreView, volume: Volume) -> Iterator[tuple[NodeId, VolumeRequest]]:
@@ -115,8 +115,8 @@ def _build_move_requests(view: StoreView, volume: Volume) -> Iterator[tuple[Node
 def _build_replication_requests(
     view: StoreView, round: ReplicationRound, volumes: Sequence[Volume]
 ) -> Iterator[tuple[NodeId, VolumeRequest]]:
-    generations = tuple([one.homes[0].generation if one.homes else None for one in volumes])
-    names = tuple([one.name for one in volumes])
+    generations = tuple([volume.homes[0].generation if volume.homes else None for volume in volumes])
+    names = tuple([volume.name for volume in volumes])
     order = api.ReplicationRequest(
         names, round.ticket, round.target, round.base, generations=generations if any(generations) else ()
     )

@@ -199,7 +199,7 @@ class NodeVolumes:
 
     async def _run_transfer_request(self, volume_request: VolumeTransferRequest) -> None:
         """Retry a transfer request until it has succeeded and the leader has been notified."""
-        what, request = _build_transfer_request(volume_request)
+        label, request = _build_transfer_request(volume_request)
         failures, reported = 0, ""
         while True:
             result = await self._attempt_transfer(request)
@@ -209,7 +209,7 @@ class NodeVolumes:
                 result.age_s if isinstance(result, transfer.ReplicaReceived) else 0.0
             )
             if error != reported or not error:
-                log.log(logging.WARNING if error else logging.INFO, "%s: %s", what, error or "done")
+                log.log(logging.WARNING if error else logging.INFO, "%s: %s", label, error or "done")
             if not error or is_given_up:
                 # The result is final, so only its report is repeated.
                 while not await self._report_result(
@@ -262,34 +262,34 @@ def _build_transfer_request(volume_request: VolumeTransferRequest) -> tuple[str,
     """Return a description of `volume_request` for the log, and the corresponding request to send to the transfer process."""
     match volume_request:
         case VolumeMoveRequest(volume=volume, ticket=token, generation=generation, successor=successor):
-            what, is_final = f"volume {volume}", volume_request.step is VolumeMovePhase.LAST
+            label, is_final = f"volume {volume}", volume_request.step is VolumeMovePhase.LAST
             if volume_request.source:
-                return what, transfer.ReceiveVolume(
+                return label, transfer.ReceiveVolume(
                     volume, token, volume_request.source, is_final, generation, successor
                 )
-            return what, transfer.SendVolume(volume, token, generation, successor, volume_request.services)
+            return label, transfer.SendVolume(volume, token, generation, successor, volume_request.services)
         case ReplicationRequest():
-            what = f"copy of {', '.join(volume_request.volumes)}"
+            label = f"copy of {', '.join(volume_request.volumes)}"
             generations = dict(zip(volume_request.volumes, volume_request.generations, strict=False))
             if volume_request.source:
-                return what, transfer.ReceiveSnapshot(
+                return label, transfer.ReceiveSnapshot(
                     volume_request.volumes,
                     volume_request.ticket,
                     volume_request.source,
                     volume_request.base,
                     generations,
                 )
-            return what, transfer.SendSnapshot(
+            return label, transfer.SendSnapshot(
                 volume_request.volumes, volume_request.ticket, volume_request.target, generations
             )
         case ReplicaFailoverRequest():
-            what = f"failover of {', '.join(volume_request.volumes)}"
-            return what, transfer.ActivateReplicas(
+            label = f"failover of {', '.join(volume_request.volumes)}"
+            return label, transfer.ActivateReplicas(
                 volume_request.volumes, volume_request.moment, volume_request.date, volume_request.successors
             )
         case VolumeQuarantineRequest():
-            what = f"quarantine of volume {volume_request.volume} as {volume_request.name}"
-            return what, transfer.QuarantineVolume(volume_request.volume, volume_request.name, volume_request.token)
+            label = f"quarantine of volume {volume_request.volume} as {volume_request.name}"
+            return label, transfer.QuarantineVolume(volume_request.volume, volume_request.name, volume_request.token)
 
 
 def _unpack_failure(result: object) -> tuple[str, FailureKind | None]:

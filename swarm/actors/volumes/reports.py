@@ -32,7 +32,7 @@ def check_directories(directories: Sequence[VolumeDirectory]) -> list[VolumeDire
     """Validate a node's directory report, and return only the directories that a service could mount. Raises INVALID if
     the report exceeds a limit.
     """
-    counts = Counter(one.volume for one in directories)
+    counts = Counter(directory.volume for directory in directories)
     if len(directories) > DIRECTORIES_PER_REPORT_MAX or max(counts.values(), default=0) > DIRECTORIES_PER_VOLUME_MAX:
         text = (
             f"a node can report at most {DIRECTORIES_PER_REPORT_MAX} volume directories, and at most "
@@ -41,7 +41,7 @@ def check_directories(directories: Sequence[VolumeDirectory]) -> list[VolumeDire
         raise SwarmError(ErrorCode.INVALID, text, {"hint": "delete unused volumes on that node"})
     if not all(map(_is_within_size_limits, directories)):
         raise SwarmError(ErrorCode.INVALID, "a reported volume marker is too large")
-    return [one for one in directories if not find_volume_name_problem(one.volume)]
+    return [directory for directory in directories if not find_volume_name_problem(directory.volume)]
 
 
 def _is_within_size_limits(directory: VolumeDirectory) -> bool:
@@ -66,7 +66,7 @@ def record_request_failure(
         return ()
     after, move = volume, volume.move
     if report.promotion is not None:
-        homes = [_record_promotion_error(home, node_id, report.promotion, report.error) for home in volume.homes]
+        homes = [_record_promotion_error(primary, node_id, report.promotion, report.error) for primary in volume.homes]
         after = evolve(volume, homes=tuple(homes))
     elif report.deletion is not None:
         after = _record_deletion_error(volume, node_id, report.deletion, report.error)
@@ -90,6 +90,7 @@ def _record_promotion_error(
 def _record_deletion_error(volume: Volume, node_id: NodeId, request: DirectoryDeletionRequest, error: str) -> Volume:
     key = node_id, request.location, request.token
     deletions = [
-        evolve(one, error=error) if (one.node_id, one.location, one.token) == key else one for one in volume.deletions
+        evolve(deletion, error=error) if (deletion.node_id, deletion.location, deletion.token) == key else deletion
+        for deletion in volume.deletions
     ]
     return evolve(volume, deletions=tuple(deletions))

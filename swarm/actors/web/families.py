@@ -183,12 +183,12 @@ def collect_cluster_metrics(
 def collect_usage_metrics(view: StoreView, usages: UsageTracker) -> Iterator[MetricFamily]:
     """Yield the CPU and memory usage of the services that are being measured: those that autoscale or are being watched."""
     cpus, memory = Counter[str](), Counter[str]()
-    for id, known in usages.tasks.items():
+    for id, sample in usages.tasks.items():
         task = view.task(id)
         service = None if task is None else view.service(task.service_id)
         if service is not None and (service.spec.name in cpus or len(cpus) < REPORTED_SERVICES_MAX):
-            cpus[service.spec.name] += known.usage.cpus  # type: ignore[assignment]  # a Counter adds any numbers
-            memory[service.spec.name] += known.usage.memory_bytes
+            cpus[service.spec.name] += sample.usage.cpus  # type: ignore[assignment]  # a Counter adds any numbers
+            memory[service.spec.name] += sample.usage.memory_bytes
     yield make_family_by_label(
         GAUGE,
         "swarm_service_cpu_cores",
@@ -245,9 +245,9 @@ def _collect_component_metrics(meters: Meters) -> Iterator[MetricFamily]:
 
 
 def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[ServiceId, int]) -> Iterator[MetricFamily]:
-    shown = [
-        (format_label("service", one.name), one, gone)
-        for one, gone in _select_reported_services(tally.services, lost_task_counts)
+    rows = [
+        (format_label("service", service.name), service, lost)
+        for service, lost in _select_reported_services(tally.services, lost_task_counts)
     ]
     states = {int(state): format_label("state", state.name.lower()) for state in TaskState}
     yield make_labeled_family(
@@ -256,8 +256,8 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
         "Tasks by service and observed state, including retained history.",
         [
             (f"{name},{states[state]}", number)
-            for name, one, _ in shown
-            for state, number in one.states.items()
+            for name, service, _ in rows
+            for state, number in service.states.items()
             if number
         ],
     )
@@ -265,21 +265,21 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
         GAUGE,
         "swarm_service_tasks_desired",
         "Number of tasks that should be running.",
-        [(name, one.desired) for name, one, _ in shown],
+        [(name, service.desired) for name, service, _ in rows],
     )
     yield make_labeled_family(
         GAUGE,
         "swarm_service_tasks_running",
         "Number of tasks running on nodes that are not down.",
-        [(name, max(0, one.running - gone)) for name, one, gone in shown],
+        [(name, max(0, service.running - lost)) for name, service, lost in rows],
     )
     yield make_labeled_family(
         COUNTER,
         "swarm_service_task_failures",
         "Number of tasks that failed, were rejected or were lost since counting started.",
-        [(name, one.failures) for name, one, _ in shown],
+        [(name, service.failures) for name, service, _ in rows],
     )
-    updates = Counter(one.update for one in tally.services.values())
+    updates = Counter(service.update for service in tally.services.values())
     yield make_family_by_label(
         GAUGE,
         "swarm_service_updates",
@@ -291,7 +291,7 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
         GAUGE,
         "swarm_service_update_paused",
         "1 for each service whose update or rollback is paused.",
-        [(name, 1) for name, one, _ in shown if one.update in PAUSED_UPDATE_STATES],
+        [(name, 1) for name, service, _ in rows if service.update in PAUSED_UPDATE_STATES],
     )
 
 
@@ -301,43 +301,43 @@ def _select_reported_services(
     """Return the services to report individually, each with its number of lost tasks. A final entry holds the total for
     all remaining services.
     """
-    shown: list[tuple[ServiceTally, int]] = []
+    selected: list[tuple[ServiceTally, int]] = []
     others, others_lost = ServiceTally(OTHER_SERVICES_LABEL, replicas=0), 0
-    for id, one in services.items():
-        if one.name and len(shown) < REPORTED_SERVICES_MAX:
-            shown.append((one, lost_task_counts.get(id, 0)))
+    for id, service in services.items():
+        if service.name and len(selected) < REPORTED_SERVICES_MAX:
+            selected.append((service, lost_task_counts.get(id, 0)))
             continue
-        for state, number in one.states.items():
+        for state, number in service.states.items():
             others.states[state] = others.states.get(state, 0) + number
-        others.replicas = (others.replicas or 0) + (one.desired if one.name else 0)
-        others.running += one.running if one.name else 0
-        others.failures += one.failures
-        others_lost += lost_task_counts.get(id, 0) if one.name else 0
+        others.replicas = (others.replicas or 0) + (service.desired if service.name else 0)
+        others.running += service.running if service.name else 0
+        others.failures += service.failures
+        others_lost += lost_task_counts.get(id, 0) if service.name else 0
     is_needed = others.replicas or others.failures or any(others.states.values())
-    return [*shown, (others, others_lost)] if is_needed else shown
+    return [*selected, (others, others_lost)] if is_needed else selected
 
 
 def collect_job_metrics(view: StoreView) -> Iterator[MetricFamily]:
     """Yield the result and end time of each job's last finished run."""
     jobs = (service for service in view.services() if service.runs)
-    found = {}
+    last_runs = {}
     for job in islice(jobs, REPORTED_JOBS_MAX):
         over = [run for run in job.runs if run.state in (RunState.COMPLETED, RunState.FAILED)]
         if over:
-            found[job.spec.name] = over[-1]
+            last_runs[job.spec.name] = over[-1]
     yield make_family_by_label(
         GAUGE,
         "swarm_job_last_run_success",
         "Whether a job's last finished run succeeded.",
         "service",
-        ((name, run.state is RunState.COMPLETED) for name, run in found.items()),
+        ((name, run.state is RunState.COMPLETED) for name, run in last_runs.items()),
     )
     yield make_family_by_label(
         GAUGE,
         "swarm_job_last_run_timestamp_seconds",
         "End time of a job's last finished run, in seconds since the Unix epoch.",
         "service",
-        ((name, run.ended_at) for name, run in found.items()),
+        ((name, run.ended_at) for name, run in last_runs.items()),
         "seconds",
     )
 
@@ -346,11 +346,15 @@ def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFami
     """Yield the metrics of replicated volumes and of blocked volumes. A volume is blocked if no task may start using it."""
     volumes = [volume for volume in view.volumes.all() if not volume.is_unlisted]
     replicated = list(
-        islice(((it.name, health) for it in volumes if (health := assess_replicas(view, it))), REPORTED_VOLUMES_MAX)
+        islice(
+            ((volume.name, health) for volume in volumes if (health := assess_replicas(view, volume))),
+            REPORTED_VOLUMES_MAX,
+        )
     )
     blocked = list(
         islice(
-            ((it.name, problem) for it in volumes if (problem := find_volume_problem(view, it))), REPORTED_VOLUMES_MAX
+            ((volume.name, problem) for volume in volumes if (problem := find_volume_problem(view, volume))),
+            REPORTED_VOLUMES_MAX,
         )
     )
     yield make_family_by_label(

@@ -102,32 +102,32 @@ class MetricsCollector(Actor):
     async def _collect_families(self) -> tuple[MetricFamily, ...]:
         node = self._node
         status, usage = await self._read_status(), await node.ports.measure_usage(node.state)
-        found = [
+        collected = [
             *families.collect_node_metrics(
                 status, explain_not_ready(status), usage, self._measure_queues(), self._delay
             )
         ]
         if self._images:
-            pulled = sum(each.images_pulled for each in self._images)
-            found += families.collect_image_metrics(pulled, sum(each.pulls_failed for each in self._images))
+            pulled = sum(counts.images_pulled for counts in self._images)
+            collected += families.collect_image_metrics(pulled, sum(counts.pulls_failed for counts in self._images))
         manager = self._find_manager()
         if manager is not None:
-            found += families.collect_manager_metrics(status, node.meters, usage)
+            collected += families.collect_manager_metrics(status, node.meters, usage)
         if manager is None or status.leader != node.node_id:
             self._stop_counting()
         elif (tally := await self._get_task_counts(manager)) is not None:
-            found += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
-            found += families.collect_usage_metrics(manager.view(), manager.usages)
-            found += families.collect_volume_metrics(manager.view(), manager.clock.now())
-        return tuple(found)
+            collected += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
+            collected += families.collect_usage_metrics(manager.view(), manager.usages)
+            collected += families.collect_volume_metrics(manager.view(), manager.clock.now())
+        return tuple(collected)
 
     def _measure_queues(self) -> Mapping[str, int]:
         """Return the number of queued messages per actor. The per-task actors are summed into one entry."""
-        found: Counter[str] = Counter()
+        lengths: Counter[str] = Counter()
         for path, length in self.scope.iter_queue_lengths():
             name, is_task, _ = path.removeprefix(f"{self.scope.path}/").partition(TASK_ACTOR_SEGMENT)
-            found[f"{name}{TASK_ACTOR_SEGMENT.rstrip('/')}" if is_task else name] += length
-        return found
+            lengths[f"{name}{TASK_ACTOR_SEGMENT.rstrip('/')}" if is_task else name] += length
+        return lengths
 
     # --- background tracking ---------------------------------------------------------------------------------------
     async def _measure_loop_delay(self) -> None:
@@ -164,15 +164,15 @@ class MetricsCollector(Actor):
         self._stop_counting()
 
     async def _count_tasks_and_watch_store(self, manager: ManagerContext) -> None:
-        async with manager.store.stream(WatchStore(), window=STORE_WATCH_WINDOW) as inlet:
-            view, tally = (await inlet.receive()).view, TaskTally()
+        async with manager.store.stream(WatchStore(), window=STORE_WATCH_WINDOW) as store_changes:
+            view, tally = (await store_changes.receive()).view, TaskTally()
             for _ in tally.build(view):
                 await trio.lowlevel.checkpoint()
             self._tally = tally
             self._counted.set()
             while (until := self._last_request_at + IDLE_TIMEOUT_S) > trio.current_time():
                 with trio.move_on_at(until):
-                    batch = await inlet.receive()
+                    batch = await store_changes.receive()
                     tally.apply(batch.events, batch.index)
 
 
@@ -188,10 +188,10 @@ class MetricsHandlers:
 
     async def get_metrics(self, request: HttpRequest) -> HandlerResult:
         """Return all of this node's metrics in the format that the client prefers."""
-        found = await self._metrics.ask(CollectMetrics(), timeout_s=COLLECT_TIMEOUT_S)
+        collected = await self._metrics.ask(CollectMetrics(), timeout_s=COLLECT_TIMEOUT_S)
         openmetrics = wants_openmetrics(request.header("Accept"))
         type = OPENMETRICS_CONTENT_TYPE if openmetrics else PLAIN_TEXT_CONTENT_TYPE
-        return Response(200, (("Content-Type", type),), render_metrics(found, openmetrics=openmetrics).encode())
+        return Response(200, (("Content-Type", type),), render_metrics(collected, openmetrics=openmetrics).encode())
 
     async def get_file(self, request: HttpRequest) -> HandlerResult:
         """Return the Prometheus alert rules or the Grafana dashboard."""

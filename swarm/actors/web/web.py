@@ -45,18 +45,18 @@ class HttpDispatcher:
     async def load_own_names(self, file: NodeFile, ports: NodePorts) -> None:
         """Determine the node's own hostnames, which are accepted in the `Host` header."""
         hosts = [split_address(address)[0] for address in (file.http, file.advertise) if address]
-        found = (*hosts, file.hostname, ports.hostname(), await ports.get_full_hostname())
-        self._names = frozenset(name.lower() for name in found if name)
+        names = (*hosts, file.hostname, ports.hostname(), await ports.get_full_hostname())
+        self._names = frozenset(name.lower() for name in names if name)
 
     async def handle_request(self, request: HttpRequest) -> HandlerResult:
         refusal = check_request_origin(request, self._names)
         if refusal is not None:
             return refusal
-        found = self._routes.find(request)
-        if isinstance(found, HttpRejection):
-            return found
+        route_match = self._routes.find(request)
+        if isinstance(route_match, HttpRejection):
+            return route_match
         try:
-            return await found.handler(found.request)
+            return await route_match.handler(route_match.request)
         except SwarmError as error:
             return to_http_rejection(error)
 

@@ -84,8 +84,8 @@ async def _query_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
 
 
 async def _query_capabilities(plugins: CsiPlugins, plugin_name: str, method: str) -> Collection[int]:
-    found = await plugins.call_plugin(plugin_name, method, {}, QUERY_TIMEOUT_S)
-    return frozenset([one["one"]["type"] for one in found["capabilities"] if "one" in one])
+    response = await plugins.call_plugin(plugin_name, method, {}, QUERY_TIMEOUT_S)
+    return frozenset([capability["one"]["type"] for capability in response["capabilities"] if "one" in capability])
 
 
 async def mount(plugins: CsiPlugins, assignment: api.CsiAssignment, paths: CsiMountPaths) -> None:
@@ -152,13 +152,13 @@ class CsiControllerCalls:
 
     def reconcile(self, assignments: api.CsiAssignments, nursery: trio.Nursery) -> None:
         """Start the controller calls in `assignments` that are new, and cancel the ones that are no longer listed."""
-        wanted = {task.volume.call.ticket: task for task in assignments.calls if task.volume.call is not None}
-        for ticket in self._in_flight.keys() - wanted.keys():
-            self._in_flight.pop(ticket).cancel()
-        for ticket, task in wanted.items():
-            if ticket not in self._in_flight:
-                self._in_flight[ticket] = trio.CancelScope()
-                nursery.start_soon(self._run_and_report_call, ticket, task, self._in_flight[ticket])
+        calls = {task.volume.call.ticket: task for task in assignments.calls if task.volume.call is not None}
+        for call_token in self._in_flight.keys() - calls.keys():
+            self._in_flight.pop(call_token).cancel()
+        for call_token, task in calls.items():
+            if call_token not in self._in_flight:
+                self._in_flight[call_token] = trio.CancelScope()
+                nursery.start_soon(self._run_and_report_call, call_token, task, self._in_flight[call_token])
 
     async def _run_and_report_call(
         self, call_token: str, assignment: api.CsiAssignment, scope: trio.CancelScope

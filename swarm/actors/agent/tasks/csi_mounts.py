@@ -94,31 +94,33 @@ class CsiMounter:
             while True:
                 await self._describe_plugins()
                 await trio.sleep(
-                    CHECK_INTERVAL_S if any(one.problem for one in self.described) else CAPABILITY_QUERY_INTERVAL_S
+                    CHECK_INTERVAL_S
+                    if any(plugin.problem for plugin in self.described)
+                    else CAPABILITY_QUERY_INTERVAL_S
                 )
 
     # --- plugin capabilities ---------------------------------------------------------------------------------------
     async def _describe_plugins(self) -> None:
         """Query all CSI plugins concurrently, so that a slow one does not delay the others."""
-        before = {one.name: one for one in self.described}
-        found: dict[str, CsiPluginDescription] = {}
+        before = {plugin.name: plugin for plugin in self.described}
+        descriptions: dict[str, CsiPluginDescription] = {}
 
         async def describe(name: str) -> None:
             try:
-                found[name] = await describe_csi_plugin(self._drivers, name)
+                descriptions[name] = await describe_csi_plugin(self._drivers, name)
             except CsiCallError as error:
-                found[name] = evolve(
+                descriptions[name] = evolve(
                     before.get(name, CsiPluginDescription(name)), problem=f"the plugin returned {error}"
                 )
 
         async with trio.open_nursery() as nursery:
             for name in {*self._drivers.list_plugins(), *before}:
                 nursery.start_soon(describe, name)
-        described = tuple([found[name] for name in sorted(found)])
+        described = tuple([descriptions[name] for name in sorted(descriptions)])
         if described != self.described:
-            for one in described:
-                if one.problem and one != before.get(one.name):
-                    log.warning("the volume driver %s cannot serve volumes: %s", one.name, one.problem)
+            for plugin in described:
+                if plugin.problem and plugin != before.get(plugin.name):
+                    log.warning("the volume driver %s cannot serve volumes: %s", plugin.name, plugin.problem)
             self.described = described
             self._changed()
 
@@ -181,10 +183,10 @@ class CsiMounter:
         }
         self.given.add(workload.task_id)
         mounts = [
-            Mount(one.target, paths[one.source], MountType.BIND, one.read_only)
-            if one.type is MountType.CLUSTER
-            else one
-            for one in runtime.mounts
+            Mount(mount.target, paths[mount.source], MountType.BIND, mount.read_only)
+            if mount.type is MountType.CLUSTER
+            else mount
+            for mount in runtime.mounts
         ]
         runtime = evolve(runtime, mounts=tuple(mounts))
         spec = evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime))
@@ -193,23 +195,23 @@ class CsiMounter:
     async def _ensure_mounted(self, volume_use: VolumeUse, workload: Workload) -> str:
         task = await self._wait_until_attached(volume_use, workload.task_id)
         try:
-            place = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
-            async with self._locks[place.directory]:
-                if place.data not in self._drivers.list_mount_points():
-                    await mount(self._drivers, task, place)
+            paths = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
+            async with self._locks[paths.directory]:
+                if paths.data not in self._drivers.list_mount_points():
+                    await mount(self._drivers, task, paths)
         except CsiCallError as error:
             text = mask_secrets(error.text, task.secrets.values())
             raise TemporaryError(
                 f"volume {task.volume.id} is not mounted: {task.volume.spec.driver} returned {error.code}: {text}"
             ) from None
-        return place.data
+        return paths.data
 
     async def _wait_until_attached(self, volume_use: VolumeUse, task_id: TaskId) -> api.CsiAssignment:
         with trio.move_on_after(ATTACH_WAIT_S):
             while self._find_attachment(volume_use) is None:
                 await self._updated.wait()
-        found, (source, _) = self._find_attachment(volume_use), volume_use
-        name = source if found is None else found.volume.id
+        attachment, (source, _) = self._find_attachment(volume_use), volume_use
+        name = source if attachment is None else attachment.volume.id
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
         except SwarmError as error:
@@ -217,10 +219,10 @@ class CsiMounter:
                 f"waiting for a manager to confirm that volume {name} is attached: {error.text}"
             ) from None
         # Look the volume up again, since new instructions may have arrived during the request.
-        found = self._find_attachment(volume_use)
-        if text or found is None:
+        attachment = self._find_attachment(volume_use)
+        if text or attachment is None:
             raise TemporaryError(text or f"volume {name} is about to be mounted")
-        return found
+        return attachment
 
     def _find_attachment(self, volume_use: VolumeUse) -> api.CsiAssignment | None:
         attached = () if self._tasks is None else self._tasks.attached
@@ -237,7 +239,7 @@ class CsiMounter:
                 under_way.discard(mount_paths.directory)
 
         while True:
-            news = self._updated
+            updated = self._updated
             # The list is computed again after the check, during which a task may have received its volume.
             if self._list_unused_mounts() and (self.knows_all_uses is None or await self.knows_all_uses()):
                 for mount_paths, names in self._list_unused_mounts():
@@ -245,24 +247,26 @@ class CsiMounter:
                         under_way.add(mount_paths.directory)
                         nursery.start_soon(unmount_volume, mount_paths, names)
             with trio.move_on_after(CHECK_INTERVAL_S):
-                await news.wait()
+                await updated.wait()
 
     def _list_unused_mounts(self) -> list[tuple[CsiMountPaths, list[str]]]:
         """Return the CSI mounts that can be unmounted. Each mount is paired with the names of the volumes that
         unmounting it would release.
         """
         tasks = self._tasks or api.CsiAssignments()
-        known = {task.volume.id: task for task in (*tasks.attached, *tasks.released)}
+        assignments = {task.volume.id: task for task in (*tasks.attached, *tasks.released)}
         uses = frozenset(self.in_use())
-        used = {id for id, task in known.items() if any(task.volume.matches_source(*use) for use in uses)}
-        kept = {self._get_mount_location(known[id]) for id in used}
-        if not all(any(task.volume.matches_source(*use) for task in known.values()) for use in uses):
+        used = {id for id, task in assignments.items() if any(task.volume.matches_source(*use) for use in uses)}
+        retained_paths = {self._get_mount_location(assignments[id]) for id in used}
+        if not all(any(task.volume.matches_source(*use) for task in assignments.values()) for use in uses):
             # A task uses a volume that the leader has not listed, and any unlisted mount could be that volume.
-            kept |= set(self._drivers.list_mount_paths()) - set(map(self._get_mount_location, known.values()))
+            retained_paths |= set(self._drivers.list_mount_paths()) - set(
+                map(self._get_mount_location, assignments.values())
+            )
         if not self.is_leaving:
-            kept |= {self._get_mount_location(task) for task in tasks.attached}
+            retained_paths |= {self._get_mount_location(task) for task in tasks.attached}
         names: dict[CsiMountPaths, list[str]] = {
-            place: [] for place in self._drivers.list_mount_paths() if place not in kept
+            paths: [] for paths in self._drivers.list_mount_paths() if paths not in retained_paths
         }
         for task in tasks.released:
             if task.volume.id not in used:

@@ -50,10 +50,10 @@ class TaskFileManager:
         task = workload.spec.task
         try:
             if not await self._files.are_placed(workload.files_dir):
-                found = {use: await self._fetch(workload.task_id, use) for use in task.files}
-                contents = {use: file.data for use, file in found.items()}
+                fetched = {use: await self._fetch(workload.task_id, use) for use in task.files}
+                contents = {use: file.data for use, file in fetched.items()}
                 files = {use.get_relative_path(task.runtime): data for use, data in contents.items()}
-                templates = [use for use, file in found.items() if file.template]
+                templates = [use for use, file in fetched.items() if file.template]
                 for index, (use, data) in enumerate(expand_files(workload, templates, contents), 1):
                     files[use.get_relative_path(task.runtime)] = data
                     if index < len(templates):

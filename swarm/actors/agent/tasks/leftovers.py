@@ -99,8 +99,8 @@ class StrayReaper:
             raise SwarmError(ErrorCode.UNAVAILABLE, "there is no session with a manager")
         nodes = tuple({stray.node_id: ForeignNode(stray.node_id, stray.cluster_id) for stray in strays}.values())
         request = FindFormerNodes(self.session.session_id, nodes)
-        gone = (await self.session.dispatcher.ask(request, timeout_s=DISPATCHER_REQUEST_TIMEOUT_S)).nodes
-        return [stray for stray in strays if stray.node_id in gone]
+        removed_nodes = (await self.session.dispatcher.ask(request, timeout_s=DISPATCHER_REQUEST_TIMEOUT_S)).nodes
+        return [stray for stray in strays if stray.node_id in removed_nodes]
 
     def _report_spared_tasks(self, spared_tasks: list[StrayTask]) -> None:
         names = ", ".join(stray.name for stray in spared_tasks[:LISTED_NAMES_MAX]) + (

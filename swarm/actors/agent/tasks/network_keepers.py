@@ -138,8 +138,8 @@ class NetworkKeeper:
         """Wait for network changes to take effect on this node, then confirm them to the leader. Return False if the
         packet tables or the leader did not respond.
         """
-        known = [known for change in assignments.networks if (known := self.table.get(change.name)) is not None]
-        nodes = max([len(one.get_other_peers(self._node_id)) for one in known], default=0)
+        network = [network for change in assignments.networks if (network := self.table.get(change.name)) is not None]
+        nodes = max([len(network.get_other_peers(self._node_id)) for network in network], default=0)
         try:
             if self._actor is not None:
                 await self._actor.ask(WaitForNetworkSync(), timeout_s=SETTLE_TIMEOUT_S)
@@ -190,13 +190,13 @@ class NetworkKeeper:
             raise ExecutorError("no executor on this node can connect tasks to cluster networks")
         names = tuple(use.name for use in workload.spec.task.networks)
         try:
-            places = await self._actor.ask(JoinNetworks(names, last_error), timeout_s=JOIN_TIMEOUT_S)
+            networks = await self._actor.ask(JoinNetworks(names, last_error), timeout_s=JOIN_TIMEOUT_S)
         except SwarmError as error:
             if error.code is ErrorCode.PRECONDITION:
                 raise ExecutorError(error.text) from None
             waiting = last_error or f"waiting for this node to connect to network {', '.join(names)}"
             raise TemporaryError(waiting if error.code is ErrorCode.TIMEOUT else error.text) from None
-        return evolve(workload, networks=places)
+        return evolve(workload, networks=networks)
 
     async def leave(self) -> None:
         """Leave all networks, on a best-effort basis."""

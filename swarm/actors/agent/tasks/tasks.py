@@ -135,9 +135,10 @@ class AgentTasks:
     @property
     def grace_s(self) -> float:
         """The longest grace period among the tasks, in seconds. Services that do not set one are ignored."""
-        runtimes = (known.stored.spec.task.runtime for known in self.known.values())
+        runtimes = (task.stored.spec.task.runtime for task in self.known.values())
         return max(
-            (one.stop_grace_s or 0.0 for one in runtimes if isinstance(one, ProcessSpec | ContainerSpec)), default=0.0
+            (runtime.stop_grace_s or 0.0 for runtime in runtimes if isinstance(runtime, ProcessSpec | ContainerSpec)),
+            default=0.0,
         )
 
     def list_volumes_in_use(self, mounted_task_ids: set[TaskId]) -> set[VolumeUse]:
@@ -146,16 +147,16 @@ class AgentTasks:
         A task that has not been prepared yet counts only if it is in `mounted_task_ids`. Tasks that no longer exist are
         removed from that set.
         """
-        found: set[VolumeUse] = set()
-        for id, known in self.known.items():
-            state = known.status.state
+        volume_uses: set[VolumeUse] = set()
+        for id, known_task in self.known.items():
+            state = known_task.status.state
             if state <= TaskState.RUNNING and (state >= TaskState.READY or id in mounted_task_ids):
-                task, spec = known.stored.task, known.stored.spec
-                found.update(
+                task, spec = known_task.stored.task, known_task.stored.spec
+                volume_uses.update(
                     [(source, make_volume_owner(spec, task.slot, task.node_id)) for source in find_csi_mounts(spec)]
                 )
         mounted_task_ids.intersection_update(self.known)
-        return found
+        return volume_uses
 
     def accounts_for(self, containers: Collection[TaskId], mounted_task_ids: Collection[TaskId]) -> bool:
         """Return True if `list_volumes_in_use` covers the volumes of all the given containers.
@@ -163,11 +164,11 @@ class AgentTasks:
         If the task store has been lost or rolled back, the result is False until each container has been adopted or
         removed.
         """
-        for known in map(self.known.get, containers):
-            if known is None or known.was_over:
+        for task in map(self.known.get, containers):
+            if task is None or task.was_over:
                 return False
-            is_counted = known.status.state >= TaskState.READY or known.stored.task.id in mounted_task_ids
-            if not is_counted and find_csi_mounts(known.stored.spec):
+            is_counted = task.status.state >= TaskState.READY or task.stored.task.id in mounted_task_ids
+            if not is_counted and find_csi_mounts(task.stored.spec):
                 return False
         return True
 
@@ -179,7 +180,7 @@ class AgentTasks:
 
     async def catch_up(self) -> None:
         """Retry the writes to the task store that failed earlier."""
-        await self._record.catch_up(known.stored for known in self.known.values())
+        await self._record.catch_up(task.stored for task in self.known.values())
 
     async def apply_assignments(self, assignments: Assignments) -> None:
         """Apply the assignments. If this raises `SwarmError`, nothing was applied."""
@@ -192,35 +193,35 @@ class AgentTasks:
         await self._persist_assignments(newer)
         for stored in newer:
             await self._assign(stored)
-        gone: Iterable[TaskId] = assignments.removed
+        removed_ids: Iterable[TaskId] = assignments.removed
         if assignments.full:
             mentioned = {stored.task.id for stored in newer}
-            gone = [id for id in self.known if id not in mentioned]
-        for id in gone:
+            removed_ids = [id for id in self.known if id not in mentioned]
+        for id in removed_ids:
             await self.remove(id)
         self._specs.forget(assignments.removed)
 
     async def supervise(self, id: TaskId) -> None:
         """Start the task's supervisor. If it crashes, a new one continues from the task's latest status."""
         assert self.ports is not None, "the task scope must be open before a task is supervised"
-        known, ports = self.known[id], self.ports
-        workload = self.workload_of(known.stored)
+        known_task, ports = self.known[id], self.ports
+        workload = self.workload_of(known_task.stored)
 
         def make_supervisor() -> TaskActor:
-            task = known.stored.task
-            known.crashes += known.actor is not None
-            known.actor = TaskActor(
+            task = known_task.stored.task
+            known_task.crashes += known_task.actor is not None
+            known_task.actor = TaskActor(
                 workload,
-                known.status,
+                known_task.status,
                 task.desired,
                 ports,
-                crashes=known.crashes,
-                is_being_removed=known.is_being_removed,
+                crashes=known_task.crashes,
+                is_being_removed=known_task.is_being_removed,
                 has_dependencies=bool(task.waits_for),
             )
-            return known.actor
+            return known_task.actor
 
-        known.ref = await ports.scope.start(
+        known_task.ref = await ports.scope.start(
             f"task/{id}", make_supervisor, restart=Restart(intensity=SUPERVISOR_CRASHES_MAX)
         )
 
@@ -228,13 +229,13 @@ class AgentTasks:
         """Tell the task's supervisor, only once, to remove the task. `finish_removal` is called when its resources are
         gone.
         """
-        known = self.known.get(id)
-        if known is None:
+        task = self.known.get(id)
+        if task is None:
             return
-        known.is_assigned = False
-        if known.ref is not None and not known.is_being_removed:
-            known.is_being_removed = True
-            await known.ref.tell(RemoveTask())
+        task.is_assigned = False
+        if task.ref is not None and not task.is_being_removed:
+            task.is_being_removed = True
+            await task.ref.tell(RemoveTask())
 
     async def finish_removal(self, id: TaskId) -> bool:
         """Forget a task whose resources are gone. Return False if the task was unknown.
@@ -244,49 +245,49 @@ class AgentTasks:
         if self.ports is None:
             # The message was meant for an agent that has since crashed. The managers will resend the task's desired state.
             return False
-        known = self.known.pop(id, None)
-        if known is None:
+        task = self.known.pop(id, None)
+        if task is None:
             return False
-        if known.ref is not None:
-            await self.ports.scope.stop_actor(known.ref, "the task was removed")
+        if task.ref is not None:
+            await self.ports.scope.stop_actor(task.ref, "the task was removed")
         await self.ports.reporter.tell(ForgetTask(id))
         await self._persist_assignments((), [id])
         # The task was assigned again during its removal, so start over from the managers' status.
-        if known.is_assigned:
-            stored = evolve(known.stored, status=known.stored.task.status)
+        if task.is_assigned:
+            stored = evolve(task.stored, status=task.stored.task.status)
             await self._persist_assignments([stored])
             await self._assign(stored)
         return True
 
     def _make_stored_task(self, task: Task) -> StoredTask:
         """Combine a task with its spec. A known task keeps its local status, and its desired state never moves backward."""
-        known = self.known.get(task.id)
+        existing = self.known.get(task.id)
         spec = self._specs.get(task)
-        if spec is None and known is not None:
-            spec = known.stored.spec
+        if spec is None and existing is not None:
+            spec = existing.stored.spec
         if spec is None:
             raise SwarmError(ErrorCode.INVALID, f"task {task.id} was assigned without the spec of its service revision")
-        if known is None:
+        if existing is None:
             return StoredTask(task, spec, None if task.status.state.is_terminal else task.status)
-        return StoredTask(evolve(task, desired=max(task.desired, known.stored.task.desired)), spec)
+        return StoredTask(evolve(task, desired=max(task.desired, existing.stored.task.desired)), spec)
 
     async def _assign(self, stored: StoredTask) -> None:
-        known = self.known.get(stored.task.id)
-        if known is None:
+        existing = self.known.get(stored.task.id)
+        if existing is None:
             if self.refusal_reason and stored.task.status.state <= TaskState.ASSIGNED:
                 stored = await self._reject_unpersisted_task(stored)
             self.known[stored.task.id] = KnownTask(stored, was_over=stored.task.status.state.is_terminal)
             await self.supervise(stored.task.id)
             return
-        if known.was_over and known.status.state.is_terminal and not stored.task.status.state.is_terminal:
+        if existing.was_over and existing.status.state.is_terminal and not stored.task.status.state.is_terminal:
             # The managers were restored from a backup. The reporter has no status to resend, because the managers knew
             # first that the task had finished.
             assert self.ports is not None, "the task scope must be open before a task is assigned"
-            await self.ports.reporter.tell(StatusChanged(stored.task.id, known.status))
-        before = known.stored.task.desired
-        known.stored, known.is_assigned = evolve(stored, status=known.stored.status), True
-        if known.ref is not None and stored.task.desired is not before:
-            await known.ref.tell(SetDesiredState(stored.task.desired))
+            await self.ports.reporter.tell(StatusChanged(stored.task.id, existing.status))
+        before = existing.stored.task.desired
+        existing.stored, existing.is_assigned = evolve(stored, status=existing.stored.status), True
+        if existing.ref is not None and stored.task.desired is not before:
+            await existing.ref.tell(SetDesiredState(stored.task.desired))
 
     async def _reject_unpersisted_task(self, stored: StoredTask) -> StoredTask:
         """Reject a new task that cannot be persisted, so that it is scheduled on another node."""

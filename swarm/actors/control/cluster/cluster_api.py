@@ -95,7 +95,7 @@ async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> N
         if view.cluster is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")
         cluster_id = ClusterId(view.cluster.id)
-        taken: SnapshotTaken = await store.ask(TakeSnapshot(), timeout_s=SNAPSHOT_TIMEOUT_S)
-        for number, chunk in enumerate(taken.chunks, 1):
-            last = number == len(taken.chunks)
-            await sink.send(api.BackupPart(chunk, cluster_id, taken.index, clock.now(), last))
+        snapshot: SnapshotTaken = await store.ask(TakeSnapshot(), timeout_s=SNAPSHOT_TIMEOUT_S)
+        for number, chunk in enumerate(snapshot.chunks, 1):
+            last = number == len(snapshot.chunks)
+            await sink.send(api.BackupPart(chunk, cluster_id, snapshot.index, clock.now(), last))

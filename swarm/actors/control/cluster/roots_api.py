@@ -48,16 +48,16 @@ class RootsApi(OperatorApiActor):
 
         async def decide(view: StoreView) -> tuple[Transaction, None]:
             now = self._clock.now()
-            wanted, cluster = roots.resolve_new_root(view, request, now, self._manager.entropy), require_cluster(view)
-            trials = await self._issue_trial_certificates(cluster, wanted, request.signers)
-            if roots.is_current_root(cluster, wanted):
-                cross, group = b"", roots.relocate_root_key(cluster, wanted, request.signers)
+            new_root, cluster = roots.resolve_new_root(view, request, now, self._manager.entropy), require_cluster(view)
+            trials = await self._issue_trial_certificates(cluster, new_root, request.signers)
+            if roots.is_current_root(cluster, new_root):
+                cross, group = b"", roots.relocate_root_key(cluster, new_root, request.signers)
             else:
                 if cluster.signers:
-                    cross = await self._cross_sign_externally(cluster, wanted)
+                    cross = await self._cross_sign_externally(cluster, new_root)
                 else:
-                    cross = roots.sign_new_root(cluster, wanted, self._manager.entropy)
-                group = roots.start_root_rotation(cluster, wanted, cross, request, now, self._manager.entropy)
+                    cross = roots.sign_new_root(cluster, new_root, self._manager.entropy)
+                group = roots.start_root_rotation(cluster, new_root, cross, request, now, self._manager.entropy)
             for trial in trials:
                 check_trial_certificate(self._manager.node.credentials, trial, cross, cluster.root_certificate)
             return group, None
@@ -82,22 +82,22 @@ class RootsApi(OperatorApiActor):
         signer_groups: list[tuple[str, ...]] = [(url,) for url in signers]
         for urls in signer_groups or [()]:
             key, serial = generate_key(entropy.bytes(KEY_RANDOM_BYTES)), entropy.bytes(SERIAL_RANDOM_BYTES)
-            one = evolve(after, signers=urls)
+            trial_cluster = evolve(after, signers=urls)
             leaf = await issue_certificate(
-                one, create_csr(key), self._node_id, PeerRole.MANAGER, now, serial, self._post_to_external_ca
+                trial_cluster, create_csr(key), self._node_id, PeerRole.MANAGER, now, serial, self._post_to_external_ca
             )
             trials.append(Credentials(leaf, key, new_root.certificate))
         return trials
 
     async def _cross_sign_externally(self, cluster: Cluster, new_root: roots.NewRootCa) -> bytes:
         """Have the new root cross-signed by the external CAs that hold the current root's key."""
-        present = cluster.root_certificate
+        current_root = cluster.root_certificate
         body = build_cross_sign_request(new_root.certificate, new_root.key)
         return await try_external_cas(
             cluster.signers,
             body,
-            present,
-            lambda answer: parse_cross_sign_response(answer, new_root.certificate, present),
+            current_root,
+            lambda answer: parse_cross_sign_response(answer, new_root.certificate, current_root),
             self._post_to_external_ca,
         )
 
@@ -118,8 +118,12 @@ def check_trial_certificate(
     both = current_root_pem if trial.root_pem == current_root_pem else current_root_pem + trial.root_pem
     moved = Credentials(trial.certificate_pem + cross_certificate, trial.key_pem, both)
     done = evolve(moved, root_pem=trial.root_pem)
-    for one, other in ((local_credentials, moved), (evolve(local_credentials, root_pem=both), moved), (done, done)):
-        if handshake_error := find_handshake_error(one, other):
+    for credentials, other in (
+        (local_credentials, moved),
+        (evolve(local_credentials, root_pem=both), moved),
+        (done, done),
+    ):
+        if handshake_error := find_handshake_error(credentials, other):
             raise roots.make_unusable_root_error(
                 f"nodes would reject the certificates signed by this CA: {handshake_error}"
             )

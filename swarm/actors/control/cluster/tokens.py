@@ -62,11 +62,11 @@ def remove_tokens(
 ) -> tuple[Transaction, tuple[LimitedTokenView, ...]]:
     """Build the transaction that removes limited join tokens. Return it together with a view of each removed token."""
     cluster = require_cluster(view)
-    present = list_valid_tokens(cluster.limited_tokens, now)
-    gone = {_find_token(present, id).id for id in dict.fromkeys(ids)}
-    left = tuple([token for token in present if token.id not in gone])
-    removed = tuple([_build_token_view(token) for token in present if token.id in gone])
-    return (Update(evolve(cluster, limited_tokens=left)),), removed
+    tokens = list_valid_tokens(cluster.limited_tokens, now)
+    removed_ids = {_find_token(tokens, id).id for id in dict.fromkeys(ids)}
+    remaining = tuple([token for token in tokens if token.id not in removed_ids])
+    removed = tuple([_build_token_view(token) for token in tokens if token.id in removed_ids])
+    return (Update(evolve(cluster, limited_tokens=remaining)),), removed
 
 
 def list_token_views(view: StoreView, now: Instant) -> tuple[LimitedTokenView, ...]:

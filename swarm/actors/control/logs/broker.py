@@ -104,7 +104,7 @@ class _LogTarget:
 
     def _iter_service_ids(self, view: StoreView) -> Iterator[ServiceId]:
         if self.stack:
-            yield from (it.id for it in view.services() if it.spec.labels.get(STACK_LABEL) == self.stack)
+            yield from (service.id for service in view.services() if service.spec.labels.get(STACK_LABEL) == self.stack)
         elif self.service_id is not None and view.service(self.service_id) is not None:
             yield self.service_id
 
@@ -154,14 +154,14 @@ class LogBroker(Actor):
         """
         while True:
             try:
-                async with self._store.stream(STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW) as inlet:
-                    view = (await inlet.receive()).view
+                async with self._store.stream(STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW) as store_changes:
+                    view = (await store_changes.receive()).view
                     tasks = await target.list_tasks(view)
                     while True:
                         await self._start_readers(nursery, view, tasks, target, request, sink)
                         if target.is_finished(view):
                             return
-                        committed = await inlet.receive()
+                        committed = await store_changes.receive()
                         view = committed.view
                         tasks = [event.after for event in committed.events if isinstance(event.after, Task)]
             except trio.EndOfChannel:
@@ -194,10 +194,10 @@ class LogBroker(Actor):
         if names and request.follow:
             nursery.start_soon(order.expire_idle_sources)
         for source, node_id in zip(order.sources, names, strict=True):
-            ways = partial(self._iter_log_streams, view, node_id)
+            iter_streams = partial(self._iter_log_streams, view, node_id)
             is_gone = view.node(node_id) is None
             reader = _NodeLogReader(
-                ways, node_names[node_id], is_gone, names[node_id], request, sink, target.over, source
+                iter_streams, node_names[node_id], is_gone, names[node_id], request, sink, target.over, source
             )
             nursery.start_soon(reader.run)
 
@@ -278,10 +278,10 @@ class _NodeLogReader:
             options = self._build_options()
             sent = self._get_positions((id,)).values()
             if sent:
-                options = evolve(options, since=max(at for at, _ in sent), tail=None)
-            began = trio.current_time()
+                options = evolve(options, since=max(timestamp for timestamp, _ in sent), tail=None)
+            started_at = trio.current_time()
             is_interrupted = bool(await self._forward_task_logs({id: self.names[id]}, options))
-            if trio.current_time() - began >= RESUME_DELAY_MAX_S:
+            if trio.current_time() - started_at >= RESUME_DELAY_MAX_S:
                 backoff.reset()
 
     def _get_positions(self, ids: Iterable[TaskId]) -> _LogPositions:
@@ -311,17 +311,17 @@ class _NodeLogReader:
                 if not has_received and error.code in _NOT_CONNECTED_CODES:
                     continue
                 text = "the node's daemon has stopped" if error.code is ErrorCode.ACTOR_DIED else error.text
-                why = f"the output of {_format_task_names(names)} on {self.where} is incomplete: {text}"
+                note = f"the output of {_format_task_names(names)} on {self.where} is incomplete: {text}"
                 if error.code in _RESUMABLE_CODES:
-                    return why
-                await _send_log_item(self.sink, LogItem(note=why))
+                    return note
+                await _send_log_item(self.sink, LogItem(note=note))
                 return ""
         return f"node {self.where} is not connected: the output of {_format_task_names(names)} is missing"
 
     async def _forward_line(self, line: TaskLogLine, options: LogOptions) -> None:
         output = line.task_id, line.stream
-        at, count = self.sent.get(output, (line.at, math.inf if options.tail is not None else 0))
-        self.sent[output] = line.at, (count if at == line.at else 0) + _count_complete_lines(line)
+        timestamp, count = self.sent.get(output, (line.at, math.inf if options.tail is not None else 0))
+        self.sent[output] = line.at, (count if timestamp == line.at else 0) + _count_complete_lines(line)
         name = self.names.get(line.task_id, "")
         if line.gap:
             await _send_log_item(self.sink, LogItem(note=f"{name}@{self.where}: {line.gap}"))
@@ -341,13 +341,13 @@ def _strip_sent_lines(line: TaskLogLine, sent_positions: _LogPositions) -> TaskL
     repeated lines are skipped.
     """
     output = line.task_id, line.stream
-    at, left = sent_positions.get(output, (line.at, 0))
-    if line.at != at or not left:
+    timestamp, skip_count = sent_positions.get(output, (line.at, 0))
+    if line.at != timestamp or not skip_count:
         return line
-    sent_positions[output] = at, max(0, left - _count_complete_lines(line))
-    if _count_complete_lines(line) <= left:
+    sent_positions[output] = timestamp, max(0, skip_count - _count_complete_lines(line))
+    if _count_complete_lines(line) <= skip_count:
         return None
-    return evolve(line, data=line.data.split(b"\n", int(left))[-1])
+    return evolve(line, data=line.data.split(b"\n", int(skip_count))[-1])
 
 
 async def _send_log_item(sink: Sink[LogItem], item: LogItem) -> None:

@@ -54,7 +54,7 @@ class FilesApi(OperatorApiActor):
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[tuple[api.FileView, ...]]]:
             views = secret_requests.describe_files(view, request.kind, request.names)
-            return secret_requests.remove_files(view, request.kind, [one.name for one in views]), lambda after: views
+            return secret_requests.remove_files(view, request.kind, [file.name for file in views]), lambda after: views
 
         self._serve_write(turn, decide)
 

@@ -54,12 +54,15 @@ def explain_service_tasks(
     `quarantine_message` says which planners are skipping the service, and why.
     """
     tasks = view.tasks_of_service(service.id)
-    shown = [task for task in tasks if task.is_live] or _find_newest_per_slot(service, tasks)
+    shown_tasks = [task for task in tasks if task.is_live] or _find_newest_per_slot(service, tasks)
     explained: ExplanationCache = {}
     return ServiceExplanation(
         build_service_view(view, service),
-        tuple(_explain_slot(view, one.task, one, explained, now) for one in build_task_views(view, shown)),
-        (*([quarantine_message] if quarantine_message else []), *_collect_service_notes(view, service, shown)),
+        tuple(
+            _explain_slot(view, task_view.task, task_view, explained, now)
+            for task_view in build_task_views(view, shown_tasks)
+        ),
+        (*([quarantine_message] if quarantine_message else []), *_collect_service_notes(view, service, shown_tasks)),
     )
 
 
@@ -86,8 +89,8 @@ def _explain_missing_tasks(view: StoreView, service: Service, nodes_with_task: s
     verdicts = explain_spec_placement(view, service.spec, service.id).nodes
     nodes_without_task = [verdict for verdict in verdicts if verdict.node_id not in nodes_with_task]
     for verdict in nodes_without_task[:NODE_LINES_MAX]:
-        why = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "a task is about to be scheduled"
-        yield f"no task on {verdict.hostname}: {why}"
+        reason = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "a task is about to be scheduled"
+        yield f"no task on {verdict.hostname}: {reason}"
     if len(nodes_without_task) > NODE_LINES_MAX:
         yield f"{len(nodes_without_task) - NODE_LINES_MAX} more nodes have no task of this service"
 
@@ -134,12 +137,12 @@ def _explain_slot(
     explanation = cache[key]
     if explanation is None:
         return SlotExplanation(task_view, placed=False, text="the task's service is being removed")
-    made = task.reason.made if task.reason is not None else ""
+    creation_reason = task.reason.made if task.reason is not None else ""
     waits = task.status.error or reason or "the scheduler has not processed the task yet"
     spec, advice = view.spec_of(task), explanation.change
     if spec is not None and (loss := find_volume_loss(view, spec, task.service_id, task.slot, now)):
         waits, advice = loss.text, loss.advice
-    text = "; ".join(filter(None, (made, waits)))
+    text = "; ".join(filter(None, (creation_reason, waits)))
     return SlotExplanation(
         task_view, placed=False, text=text, advice=advice, nodes=_group_nodes_by_obstacle(explanation.nodes)
     )

@@ -34,9 +34,9 @@ async def follow_events(
         backlog: list[ClusterEvent] = []
         missed = False
         if request.after_index is not None:
-            asked = request.after_index, request.after_number
-            backlog, missed = get_journal().list_after(asked), not get_journal().has_all_after(asked)
-            last = max(last, asked)
+            start_position = request.after_index, request.after_number
+            backlog, missed = get_journal().list_after(start_position), not get_journal().has_all_after(start_position)
+            last = max(last, start_position)
         elif request.since is not None:
             backlog = get_journal().list_since(view, request.since)
         if request.until is not None:
@@ -61,10 +61,10 @@ async def stream_new_events(
     """
     while trio.current_time() < deadline:
         try:
-            async with store.stream(WatchStore(EVENT_KINDS)) as inlet:
+            async with store.stream(WatchStore(EVENT_KINDS)) as store_changes:
                 while trio.current_time() < deadline:
                     with trio.move_on_at(deadline):
-                        await inlet.receive()  # only a wakeup; the events come from the journal
+                        await store_changes.receive()  # only a wakeup; the events come from the journal
                     while new := get_journal().list_after(last_position)[:EVENT_BATCH_SIZE]:
                         missed = not get_journal().has_all_after(last_position)  # the reader was too slow
                         last_position = get_event_position(new[-1])

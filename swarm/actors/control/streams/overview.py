@@ -125,15 +125,15 @@ def build_change_items(
     start = 0
     while not start or start < len(ids):
         end = start + _count_ids_that_fit_in_item(view, ids[start : start + VIEWS_PER_STREAM_ITEM_MAX])
-        found = [(id, _get_object(view, kind, id)) for kind, id in ids[start:end]]
+        objects = [(id, _get_object(view, kind, id)) for kind, id in ids[start:end]]
         yield ClusterChanges(
-            tuple(build_node_view_with_fallback(view, each, raft) for _, each in found if isinstance(each, Node)),
-            tuple(_build_service_view(view, each, quarantine) for _, each in found if isinstance(each, Service)),
-            tuple(build_task_view_with_fallback(view, each) for _, each in found if isinstance(each, Task)),
-            gone=tuple(id for id, each in found if each is None),
+            tuple(build_node_view_with_fallback(view, obj, raft) for _, obj in objects if isinstance(obj, Node)),
+            tuple(_build_service_view(view, obj, quarantine) for _, obj in objects if isinstance(obj, Service)),
+            tuple(build_task_view_with_fallback(view, obj) for _, obj in objects if isinstance(obj, Task)),
+            gone=tuple(id for id, obj in objects if obj is None),
             begins=is_initial and not start,
             more=end < len(ids),
-            failing=tuple(id for id, each in found if isinstance(each, Service) and _is_failing(view, each, now)),
+            failing=tuple(id for id, obj in objects if isinstance(obj, Service) and _is_failing(view, obj, now)),
             now=now,
         )
         start = max(1, end)
@@ -143,12 +143,12 @@ def _build_service_view(view: StoreView, service: Service, quarantine: Quarantin
     return render_or_fall_back(
         service.id,
         lambda: build_service_view(view, service, quarantine.describe_reason(service.id)),
-        lambda why: build_fallback_service_view(service, why),
+        lambda reason: build_fallback_service_view(service, reason),
     )
 
 
 def _is_failing(view: StoreView, service: Service, now: Instant) -> bool:
-    return render_or_fall_back(service.id, lambda: is_failing_repeatedly(view, service, now), lambda why: False)
+    return render_or_fall_back(service.id, lambda: is_failing_repeatedly(view, service, now), lambda reason: False)
 
 
 def _count_ids_that_fit_in_item(view: StoreView, ids: Sequence[tuple[Kind, str]]) -> int:
@@ -200,16 +200,16 @@ async def follow_cluster(
                 touched.add(view, committed.events)
             status = await raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
             unseen.mark_changes(status, touched, clock.now())
-            kept = get_journal()
+            journal = get_journal()
             events = (
-                kept.list_latest(view, EVENTS_PER_STREAM_ITEM_MAX)
+                journal.list_latest(view, EVENTS_PER_STREAM_ITEM_MAX)
                 if begins
-                else kept.list_after(sent_until)[-EVENTS_PER_STREAM_ITEM_MAX:]
+                else journal.list_after(sent_until)[-EVENTS_PER_STREAM_ITEM_MAX:]
             )
-            sent_until = kept.newest
-            began = clock.monotonic()
-            usages.watch([ALL_SERVICES], began)
-            used, measured = usages.list_since(measured), began
+            sent_until = journal.newest
+            started_at = clock.monotonic()
+            usages.watch([ALL_SERVICES], started_at)
+            used, measured = usages.list_since(measured), started_at
             if not touched and not events and not begins and not used:
                 continue
             for item in build_change_items(view, touched, status, quarantine, clock.now(), is_initial=begins):
@@ -217,7 +217,7 @@ async def follow_cluster(
                 await sink.send(item if item.more else evolve(item, events=tuple(events), usages=used))
             touched, begins = DirtyIds(), False
             # Batch changes before the next item. The pause grows with the time just spent, to limit the load on the leader.
-            with trio.move_on_after(max(BATCH_INTERVAL_S, IDLE_TO_WORK_RATIO * (clock.monotonic() - began))):
+            with trio.move_on_after(max(BATCH_INTERVAL_S, IDLE_TO_WORK_RATIO * (clock.monotonic() - started_at))):
                 while True:
                     committed = await inlet.receive()
                     touched.add(committed.view, committed.events)
@@ -247,11 +247,11 @@ class _NonStoreChangeTracker:
 
     def mark_changes(self, raft: RaftStatusView, dirty: DirtyIds, now: Instant) -> None:
         """Add the nodes and services whose status has changed since the previous call to `dirty`."""
-        members = {one.node_id: (one.leader, one.reachable) for one in raft.members}
+        members = {member.node_id: (member.leader, member.reachable) for member in raft.members}
         dirty.nodes.update(id for id, _ in members.items() ^ self._members.items())
         services = self._quarantine.ids
         dirty.services.update(ServiceId(id) for id in services ^ self._services)
         self._members, self._services = members, services
-        for id in [id for id, at in self._failing_until.items() if at <= now]:
+        for id in [id for id, deadline in self._failing_until.items() if deadline <= now]:
             del self._failing_until[id]
             dirty.services.add(ServiceId(id))

@@ -71,15 +71,15 @@ async def follow_service(
     it is reported as failed.
     """
     id = request.id
-    hold, patience = StableConvergenceFilter(request.hold_s), StallGracePeriod(request.patience_s)
+    hold, stall_grace = StableConvergenceFilter(request.hold_s), StallGracePeriod(request.patience_s)
 
     def is_relevant(event: Event) -> bool:
-        found = event.object
-        match found:
+        obj = event.object
+        match obj:
             case Service():
-                return found.id == id
+                return obj.id == id
             case Task() | Revision():
-                return found.service_id == id
+                return obj.service_id == id
             case Node():
                 return True
         return False
@@ -87,12 +87,12 @@ async def follow_service(
     async def describe(view: StoreView) -> ServiceProgress:
         now = clock.now()
         progress = await run_in_slices(compute_service_progress(view, id, now))
-        if (why := get_quarantine_reason(id)) and not progress.converged:
-            return evolve(progress, failed=True, text=why)
+        if (reason := get_quarantine_reason(id)) and not progress.converged:
+            return evolve(progress, failed=True, text=reason)
         now_s, service = clock.monotonic(), view.service(id)
         notes = () if service is None else describe_unserved_ports(view, service.spec)
         steady_s = max(0.0, now - progress.began_at) if progress.began_at else 0.0
-        return hold.evaluate(patience.evaluate(evolve(progress, notes=notes), now_s), now_s, steady_s)
+        return hold.evaluate(stall_grace.evaluate(evolve(progress, notes=notes), now_s), now_s, steady_s)
 
     await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.removed)
 
@@ -171,9 +171,9 @@ async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainPro
     """Stream a node drain's progress whenever it changes, until the drain is complete."""
 
     def is_relevant(event: Event) -> bool:
-        found = event.object
+        obj = event.object
         if event.kind is Kind.NODE:
-            return isinstance(found, Node) and found.id == id
+            return isinstance(obj, Node) and obj.id == id
         return event.kind in (Kind.TASK, Kind.VOLUME)
 
     async def describe(view: StoreView) -> DrainProgress:
@@ -199,7 +199,7 @@ async def stream_progress(
     """
 
     async def serve(inlet: Inlet[Committed]) -> None:
-        shown: T | None = None
+        last_sent: T | None = None
         view: StoreView | None = None
         seen = Version(0)
         recheck_at = math.inf
@@ -213,14 +213,14 @@ async def stream_progress(
                 if not first and (committed.index <= seen or not any(is_relevant(event) for event in committed.events)):
                     continue
             assert view is not None, "the store watch must deliver its initial view before progress is checked"
-            began, seen = clock.monotonic(), view.version
+            started_at, seen = clock.monotonic(), view.version
             facts = await describe(view)
-            if facts != shown:
-                shown = facts
+            if facts != last_sent:
+                last_sent = facts
                 await sink.send(facts)
             if is_final(facts):
                 return
-            await trio.sleep(IDLE_TO_WORK_RATIO * (clock.monotonic() - began))
+            await trio.sleep(IDLE_TO_WORK_RATIO * (clock.monotonic() - started_at))
             recheck_at = trio.current_time() + RECHECK_INTERVAL_S
 
     await serve_store_watch(store, watch_request, sink, serve)
@@ -238,8 +238,8 @@ async def serve_store_watch(
         while True:
             try:
                 await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
-                async with store.stream(watch_request, window=STORE_WATCH_WINDOW) as inlet:
-                    return await serve(inlet)
+                async with store.stream(watch_request, window=STORE_WATCH_WINDOW) as store_changes:
+                    return await serve(store_changes)
             except SwarmError as error:
                 if error.code is not ErrorCode.OVERRUN:  # on OVERRUN a pause outlasted the watch window, so start over
                     raise

@@ -62,7 +62,7 @@ def make_list_response(items: Sequence[T], encode: Callable[[T], bytes]) -> Resp
     """
 
     def encode_item(item: T) -> bytes:
-        return render_or_fall_back(item.id, partial(encode, item), lambda why: b"")
+        return render_or_fall_back(item.id, partial(encode, item), lambda reason: b"")
 
     if len(items) <= ENCODE_BATCH_SIZE:
         return Response(200, _JSON_HEADERS, b"[%b]\n" % b",".join(filter(None, map(encode_item, items))))
@@ -72,10 +72,10 @@ def make_list_response(items: Sequence[T], encode: Callable[[T], bytes]) -> Resp
 async def _stream_chunks(items: Sequence[T], encode: Callable[[T], bytes]) -> AsyncGenerator[bytes, None]:
     """Yield the JSON array in chunks of about `CHUNK_BYTES`, letting other tasks run after every `ENCODE_BATCH_SIZE` items."""
     separator, pending, size = b"[", list[bytes](), 0
-    for at in range(0, len(items), ENCODE_BATCH_SIZE):
-        made = [*filter(None, map(encode, items[at : at + ENCODE_BATCH_SIZE]))]
-        pending += made
-        size += sum(map(len, made))
+    for start in range(0, len(items), ENCODE_BATCH_SIZE):
+        encoded = [*filter(None, map(encode, items[start : start + ENCODE_BATCH_SIZE]))]
+        pending += encoded
+        size += sum(map(len, encoded))
         if pending and size >= CHUNK_BYTES:
             yield separator + b",".join(pending)
             separator, pending, size = b",", [], 0
@@ -109,15 +109,15 @@ class ListResponseCache(Generic[T]):
     async def _stream_and_cache(
         self, items: Sequence[T], chunks: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        held, size = list[bytes](), 0
+        parts, size = list[bytes](), 0
         async with aclosing(chunks):
             async for part in chunks:
                 size += len(part)
                 if size <= CACHED_BYTES_MAX:
-                    held.append(part)
+                    parts.append(part)
                 yield part
         if size <= CACHED_BYTES_MAX:
-            self._items, self._text = items, b"".join(held)
+            self._items, self._text = items, b"".join(parts)
 
 
 def make_raw_json_response(text: bytes) -> Response:
@@ -181,9 +181,9 @@ def parse_time_parameter(request: HttpRequest, name: str) -> Instant | None:
     """Parse a query parameter as a Unix timestamp. Return None if it is absent or 0. Raises INVALID if it is malformed."""
     text = request.get_query_value(name)
     try:
-        at = float(text or 0)
+        timestamp = float(text or 0)
     except ValueError:
-        at = math.nan
-    if not 0 <= at < math.inf:
+        timestamp = math.nan
+    if not 0 <= timestamp < math.inf:
         raise SwarmError(ErrorCode.INVALID, f"{name}: {truncate_input(text)} is not a Unix timestamp")
-    return Instant(at) if at else None
+    return Instant(timestamp) if timestamp else None

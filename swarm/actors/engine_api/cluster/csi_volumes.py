@@ -34,25 +34,25 @@ class CsiVolumeHandlers(ClusterHandlers):
         """
         name_or_id = request.parameters["name"]
         volumes = (await self._cluster.view()).volumes.of_drivers
-        found = volumes.get_by_name(name_or_id) or next(
-            (one for one in volumes.all() if one.number == name_or_id), None
+        volume = volumes.get_by_name(name_or_id) or next(
+            (volume for volume in volumes.all() if volume.number == name_or_id), None
         )
-        if found is None:
+        if volume is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"get {truncate_input(name_or_id)}: no such volume")
-        return found
+        return volume
 
     async def list_volumes(self, request: HttpRequest) -> HandlerResult:
         """List the CSI volumes that match the filters."""
         filters = parse_any_filters(request.get_query_value("filters"))
-        found = [
-            one
-            for one in (await self._cluster.view()).volumes.of_drivers.all()
-            if filters.matches_regex("name", one.id)
-            and filters.matches_any("driver", one.spec.driver.__eq__)
-            and filters.matches_labels(one.spec.labels)
+        volumes = [
+            volume
+            for volume in (await self._cluster.view()).volumes.of_drivers.all()
+            if filters.matches_regex("name", volume.id)
+            and filters.matches_any("driver", volume.spec.driver.__eq__)
+            and filters.matches_labels(volume.spec.labels)
             and "dangling" not in filters
         ]
-        return json_response({"Volumes": [render_volume(one) for one in found], "Warnings": None})
+        return json_response({"Volumes": [render_volume(volume) for volume in volumes], "Warnings": None})
 
     async def inspect_volume(self, request: HttpRequest) -> HandlerResult:
         return json_response(render_volume(await self._find_volume(request)))
@@ -65,12 +65,12 @@ class CsiVolumeHandlers(ClusterHandlers):
         except SwarmError as error:
             if error.code is not ErrorCode.EXISTS:
                 raise
-        made = (await self._cluster.view()).volumes.of_drivers.get_by_name(spec.name)
-        if made is None or made.spec != spec:
+        volume = (await self._cluster.view()).volumes.of_drivers.get_by_name(spec.name)
+        if volume is None or volume.spec != spec:
             raise SwarmError(
                 ErrorCode.EXISTS, f"a volume named {truncate_input(spec.name)} already exists with different options"
             )
-        return json_response(render_volume(made), 201)
+        return json_response(render_volume(volume), 201)
 
     async def update(self, request: HttpRequest, body: object) -> HandlerResult:
         """Change a CSI volume's availability, which is the only setting that `docker volume update` changes."""

@@ -60,4 +60,4 @@ def _convert_visible_events(events: Iterable[ClusterEvent], user: User | None) -
 
 
 def _encode_events(events: Iterable[ApiEvent], filters: Filters) -> bytes:
-    return b"".join(encode_compact_json(each.json) + b"\n" for each in events if each.matches(filters))
+    return b"".join(encode_compact_json(event.json) + b"\n" for event in events if event.matches(filters))

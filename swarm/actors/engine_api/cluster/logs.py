@@ -58,7 +58,7 @@ class LogHandlers(ClusterHandlers):
         service = directory.find_service(request.parameters["id"])
         tasks = directory.view.tasks_of_service(service.id)
         return self._build_response(
-            request, service.id, service.spec, next((each for each in tasks if each.node_id), None)
+            request, service.id, service.spec, next((task for task in tasks if task.node_id), None)
         )
 
     async def get_task_logs(self, request: HttpRequest) -> HandlerResult:
@@ -82,7 +82,7 @@ class LogHandlers(ClusterHandlers):
             object_id if task is None else task.service_id,
             task,
         )
-        wanted = FollowLogs(
+        log_request = FollowLogs(
             object_id,
             is_flag_set(request, "follow"),
             _parse_tail(request),
@@ -92,22 +92,22 @@ class LogHandlers(ClusterHandlers):
         )
         is_named = not has_terminal and (request.version is None or request.version >= MULTIPLEXED_TYPE_MIN_VERSION)
         headers = (("Content-Type", MULTIPLEXED_CONTENT_TYPE if is_named else RAW_CONTENT_TYPE),)
-        return Response(200, headers, self._generate_lines(wanted, form))
+        return Response(200, headers, self._generate_lines(log_request, form))
 
     async def _generate_lines(
         self, log_request: FollowLogs, log_format: _LogOutputFormat
     ) -> AsyncGenerator[bytes, None]:
-        shown, attempts = ShownLogLines(has_tail=log_request.tail is not None), 0
+        sent_lines, attempts = ShownLogLines(has_tail=log_request.tail is not None), 0
         while True:
             pieces = LineAssembler()
             try:
-                async with self._cluster.stream(log_request) as inlet:
-                    async for item in inlet:
+                async with self._cluster.stream(log_request) as items:
+                    async for item in items:
                         attempts = 0
-                        for whole in pieces.assemble(item):
-                            yield _encode_item(whole, shown, log_request, log_format)
+                        for assembled in pieces.assemble(item):
+                            yield _encode_item(assembled, sent_lines, log_request, log_format)
                 for rest in pieces.flush_partial_lines(*pieces.held):
-                    yield _encode_item(rest, shown, log_request, log_format)
+                    yield _encode_item(rest, sent_lines, log_request, log_format)
                 return
             except SwarmError as error:
                 if not log_request.follow or error.code not in RETRYABLE_ERROR_CODES or attempts == RESUME_ATTEMPTS_MAX:
@@ -115,9 +115,9 @@ class LogHandlers(ClusterHandlers):
                     return
             attempts += 1
             await trio.sleep(RESUME_DELAY_S)
-            # Resume where the stream broke off. `shown` drops the lines that are delivered again.
-            if shown.lines:
-                log_request = evolve(log_request, since=shown.prepare_resume(), tail=None)
+            # Resume where the stream broke off. `sent_lines` drops the lines that are delivered again.
+            if sent_lines.lines:
+                log_request = evolve(log_request, since=sent_lines.prepare_resume(), tail=None)
 
 
 def _parse_tail(request: HttpRequest) -> int | None:

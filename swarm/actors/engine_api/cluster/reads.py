@@ -102,30 +102,30 @@ class ReadHandlers(ClusterHandlers):
         began_s = trio.current_time()
         directory = await self._load_index()
         self._cluster.node.pollers.record_poll(request.header("User-Agent"), began_s)
-        found = [*directory.view.services()] if _matches_container_runtime(filters) else []
+        services = [*directory.view.services()] if _matches_container_runtime(filters) else []
         if filters.values:
-            found = [
+            services = [
                 service
-                for service in found
+                for service in services
                 if type(service.spec.mode) in modes
                 and filters.matches_prefix("id", service.id)
                 and filters.matches_prefix("name", service.spec.name)
                 and filters.matches_labels(service.spec.labels)
             ]
         if "name" in filters:  # some clients take the first
-            found.sort(key=lambda service: len(service.spec.name))
+            services.sort(key=lambda service: len(service.spec.name))
 
         def encode_service(service: Service) -> bytes:
-            made = partial(self._json_cache.encode_service, directory, service, with_status=with_status)
+            encode = partial(self._json_cache.encode_service, directory, service, with_status=with_status)
             return render_or_fall_back(
-                service.id, made, lambda why: encode_compact_json(render_placeholder_service(service))
+                service.id, encode, lambda reason: encode_compact_json(render_placeholder_service(service))
             )
 
         # Only the plain list can be cached: task counts depend on more than the service objects.
         return (
-            make_list_response(found, encode_service)
+            make_list_response(services, encode_service)
             if with_status or filters.values
-            else self._service_list_cache.make_response(found, encode_service)
+            else self._service_list_cache.make_response(services, encode_service)
         )
 
     async def inspect_service(self, request: HttpRequest) -> HandlerResult:
@@ -143,8 +143,8 @@ class ReadHandlers(ClusterHandlers):
         )
         desired = parse_enum_filter(filters, "desired-state", TASK_STATES_BY_NAME)
         directory = await self._load_index()
-        nodes = {directory.find_node(who).id for who in filters.values.get("node", ())}
-        found = [
+        nodes = {directory.find_node(name_or_id).id for name_or_id in filters.values.get("node", ())}
+        tasks = [
             task
             for task in (_list_candidate_tasks(directory, filters) if _matches_container_runtime(filters) else ())
             if task.desired in desired
@@ -152,7 +152,7 @@ class ReadHandlers(ClusterHandlers):
             and filters.matches_prefix("id", task.id)
             and _task_matches(directory, task, filters)
         ]
-        return make_list_response(found, lambda task: encode_task(directory, self._json_cache, task))
+        return make_list_response(tasks, lambda task: encode_task(directory, self._json_cache, task))
 
     async def inspect_task(self, request: HttpRequest) -> HandlerResult:
         directory = await self._load_index()
@@ -168,7 +168,7 @@ class ReadHandlers(ClusterHandlers):
         )
         roles = parse_enum_filter(filters, "role", ROLES_BY_NAME)
         memberships = parse_enum_filter(filters, "membership", MEMBERSHIPS_BY_NAME)
-        found = {
+        node_views = {
             view.node.id: view
             for view in await self._cluster.ask(ListNodes())
             if view.node.spec.desired_role in roles
@@ -180,7 +180,8 @@ class ReadHandlers(ClusterHandlers):
         }
         tls = self._get_tls_info()
         return make_list_response(
-            [view.node for view in found.values()], lambda node: encode_compact_json(_render_node(found[node.id], tls))
+            [view.node for view in node_views.values()],
+            lambda node: encode_compact_json(_render_node(node_views[node.id], tls)),
         )
 
     async def inspect_node(self, request: HttpRequest) -> HandlerResult:
@@ -224,25 +225,29 @@ class ReadHandlers(ClusterHandlers):
             request.get_query_value("filters"), "id", "name", "label", "scope", "driver", "type", "dangling"
         )
         directory = await self._load_index()
-        found = [each for each in directory.view.networks.all() if _network_matches(directory, each, filters)]
-        made = [render_or_fall_back(network.id, partial(render_network, network), lambda why: {}) for network in found]
-        return json_response([*filter(None, made)])
+        networks = [
+            network for network in directory.view.networks.all() if _network_matches(directory, network, filters)
+        ]
+        rendered = [
+            render_or_fall_back(network.id, partial(render_network, network), lambda reason: {}) for network in networks
+        ]
+        return json_response([*filter(None, rendered)])
 
     async def inspect_network(self, request: HttpRequest) -> HandlerResult:
         """Return one network. Docker's predefined networks are included, because clients look them up before creating a
         service that uses them.
         """
-        who, scope = request.parameters["id"], request.get_query_value("scope")
-        if scope == "swarm" and (name := find_predefined_network(who)):
+        name_or_id, scope = request.parameters["id"], request.get_query_value("scope")
+        if scope == "swarm" and (name := find_predefined_network(name_or_id)):
             return json_response(render_predefined_network(name))
         if scope == "local":
-            raise SwarmError(ErrorCode.NOT_FOUND, f"network {who[:60]} not found")
+            raise SwarmError(ErrorCode.NOT_FOUND, f"network {name_or_id[:60]} not found")
         directory = await self._load_index()
-        network = directory.find_network(who)
-        shown = render_network(network)
+        network = directory.find_network(name_or_id)
+        network_json = render_network(network)
         if parse_bool_parameter(request, "verbose"):
-            shown["Services"] = render_network_services(directory, network)
-        return json_response(shown)
+            network_json["Services"] = render_network_services(directory, network)
+        return json_response(network_json)
 
 
 class _FileReadHandlers(ClusterHandlers):
@@ -255,7 +260,7 @@ class _FileReadHandlers(ClusterHandlers):
     async def list_files(self, request: HttpRequest) -> HandlerResult:
         """List the secrets or configs that match the filters, in order of creation."""
         filters = parse_filters(request.get_query_value("filters"), "id", "name", "names", "label")
-        found = [
+        files = [
             file
             for file in (await self._load_index()).list_files(self._kind)
             if filters.matches_prefix("id", derive_file_id(file))
@@ -263,7 +268,7 @@ class _FileReadHandlers(ClusterHandlers):
             and filters.matches_any("names", file.name.__eq__)
             and filters.matches_labels(file.labels)
         ]
-        return make_list_response(found, lambda file: encode_compact_json(render_file(file)))
+        return make_list_response(files, lambda file: encode_compact_json(render_file(file)))
 
     async def inspect_file(self, request: HttpRequest) -> HandlerResult:
         directory = await self._load_index()
@@ -280,7 +285,7 @@ def _render_node(view: NodeView, tls: dict[str, str]) -> dict[str, Any]:
 
 def _build_manager_info(view: StoreView) -> dict[str, Any]:
     """Return the fields of `/info` that only managers know."""
-    members = {each.id: each.manager for each in view.nodes() if each.manager is not None}
+    members = {node.id: node.manager for node in view.nodes() if node.manager is not None}
     return {
         "RemoteManagers": [{"NodeID": id, "Addr": member.address} for id, member in members.items()],
         "Nodes": len(view.nodes()),
@@ -293,7 +298,7 @@ def _list_candidate_tasks(index: ObjectIndex, filters: Filters) -> Iterable[Task
     """Return the tasks of the services named in the `service` filter, or all tasks if there is no such filter."""
     if "service" not in filters:
         return index.view.tasks()
-    ids = dict.fromkeys(index.find_service(who).id for who in filters.values["service"])
+    ids = dict.fromkeys(index.find_service(name_or_id).id for name_or_id in filters.values["service"])
     return [task for id in ids for task in index.view.tasks_of_service(id)]
 
 

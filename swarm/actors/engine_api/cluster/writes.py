@@ -81,9 +81,11 @@ class WriteHandlers(ClusterHandlers):
 
     # --- networks --------------------------------------------------------------------------------------------------
     async def create_network(self, request: HttpRequest, body: object) -> HandlerResult:
-        wanted = CreateNetwork.from_spec(parse_network_spec(body))
-        with prefix_docker_error(f"network with name {truncate_input(wanted.name)} already exists", ErrorCode.EXISTS):
-            created = await self._cluster.ask(wanted)
+        create_request = CreateNetwork.from_spec(parse_network_spec(body))
+        with prefix_docker_error(
+            f"network with name {truncate_input(create_request.name)} already exists", ErrorCode.EXISTS
+        ):
+            created = await self._cluster.ask(create_request)
         warnings = "; ".join([*created.warnings, *list_gateway_warnings(body)])
         return json_response({"Id": derive_network_id(created.network), "Warning": warnings}, 201)
 
@@ -98,7 +100,9 @@ class WriteHandlers(ClusterHandlers):
         until = parse_until_filter(filters, self._cluster.node.clock.now())
         view = await self._cluster.view()
         is_alone = all(
-            NETWORK_PLUGIN not in it.description.plugins for it in view.nodes() if it.id != self._cluster.node.node_id
+            NETWORK_PLUGIN not in node.description.plugins
+            for node in view.nodes()
+            if node.id != self._cluster.node.node_id
         )
         removed = []
         for network in [*view.networks.all()]:
@@ -135,13 +139,13 @@ class WriteHandlers(ClusterHandlers):
         """Change a node's labels, role and availability."""
         view = await self._cluster.view()
         node, version = ObjectIndex(view).find_node(request.parameters["id"]), parse_version_parameter(request, "node")
-        wanted = UpdateNode(node.id, version, parse_node_spec(body, node.spec))
+        update = UpdateNode(node.id, version, parse_node_spec(body, node.spec))
         managers = [other.id for other in view.nodes() if other.spec.desired_role is Role.MANAGER]
-        if wanted.spec.desired_role is Role.WORKER and managers == [node.id]:
+        if update.spec.desired_role is Role.WORKER and managers == [node.id]:
             with prefix_docker_error("attempting to demote the last manager of the swarm", ErrorCode.PRECONDITION):
-                await self._cluster.ask(wanted)
+                await self._cluster.ask(update)
         else:
-            await self._cluster.ask(wanted)
+            await self._cluster.ask(update)
         return Response()
 
     async def remove_node(self, request: HttpRequest) -> HandlerResult:
@@ -189,9 +193,11 @@ class WriteHandlers(ClusterHandlers):
         node = self._cluster.node
         if self._cluster.find_manager() is None:
             return HttpRejection(503, NOT_A_MANAGER_MESSAGE)
-        wanted = parse_force_new_cluster_request(fields.values, node.file.listen, node.ports.get_interface_address)
-        if wanted.advertise:
-            node.save(evolve(node.file, advertise=wanted.advertise, advertise_found=False))
+        init_request = parse_force_new_cluster_request(
+            fields.values, node.file.listen, node.ports.get_interface_address
+        )
+        if init_request.advertise:
+            node.save(evolve(node.file, advertise=init_request.advertise, advertise_found=False))
         started = self._cluster.next()
         self._cluster.continue_alone()
         await started.wait()
@@ -201,7 +207,7 @@ class WriteHandlers(ClusterHandlers):
         await evolve(alone, person=self._cluster.person).record_first(request_record)
         if (cluster := (await alone.view()).cluster) is not None:
             await _apply_cluster_changes(
-                alone, cluster, wanted.merge_settings(cluster.settings), wanted.root, cluster.version
+                alone, cluster, init_request.merge_settings(cluster.settings), init_request.root, cluster.version
             )
         return json_response(node.node_id)
 
@@ -211,7 +217,7 @@ class WriteHandlers(ClusterHandlers):
 
     async def leave(self, request: HttpRequest) -> HandlerResult:
         """Leave the cluster. Respond once this host has left and is ready to join another cluster."""
-        left = self._cluster.next()
+        handlers_changed = self._cluster.next()
         node = self._cluster.node.router.find_local_actor("node")
         if node is None:
             return NO_SWARM_REJECTION
@@ -226,7 +232,7 @@ class WriteHandlers(ClusterHandlers):
             if error.code is not ErrorCode.PRECONDITION:
                 raise
             return HttpRejection(503, f"{LAST_MANAGER_MESSAGE}: {error.text}")
-        await left.wait()
+        await handlers_changed.wait()
         return Response()
 
 
@@ -239,13 +245,13 @@ async def _apply_cluster_changes(
     also increases whenever a node renews its certificate.
     """
     # Store the new rotation counter only after the rotation has started, so that a failed request can be repeated.
-    demanded, kept = settings.root_changes, cluster.settings.root_changes
-    settings = evolve(settings, root_changes=kept)
+    demanded, current = settings.root_changes, cluster.settings.root_changes
+    settings = evolve(settings, root_changes=current)
     if settings != cluster.settings:
         await client.ask(UpdateClusterSettings(version, settings))
-    if demanded != kept or root != RequestedRootCa():
+    if demanded != current or root != RequestedRootCa():
         await client.ask(RotateRoot(root.certificate, root.key, signers=root.signers))
-    if demanded != kept and (now := (await client.view()).cluster) is not None:
+    if demanded != current and (now := (await client.view()).cluster) is not None:
         await client.ask(UpdateClusterSettings(now.version, evolve(now.settings, root_changes=demanded)))
 
 
@@ -281,9 +287,9 @@ class _FileWriteHandlers(ClusterHandlers):
                 400, f"only updates to Labels are allowed: the drivers of {self._kind} {file.name} cannot be changed"
             )
         data = None if sent.data == file.data else sent.data
-        gone = tuple(sorted(file.labels.keys() - sent.labels.keys()))
-        if data is not None or gone or sent.labels != file.labels:
-            await self._cluster.ask(UpdateFile(self._kind, file.name, data, sent.labels, gone))
+        removed_labels = tuple(sorted(file.labels.keys() - sent.labels.keys()))
+        if data is not None or removed_labels or sent.labels != file.labels:
+            await self._cluster.ask(UpdateFile(self._kind, file.name, data, sent.labels, removed_labels))
         return Response()
 
     async def remove(self, request: HttpRequest) -> HandlerResult:

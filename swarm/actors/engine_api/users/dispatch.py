@@ -77,8 +77,8 @@ class ExecRegistry:
 
     def find_request(self, exec_id: str, user: User) -> RunExec | None:
         """Return the request with which this user created the exec instance, or None if the user did not create it."""
-        found = self._instances.get(exec_id)
-        return found.request if found is not None and found.owner == (user.name, user.created_at) else None
+        instance = self._instances.get(exec_id)
+        return instance.request if instance is not None and instance.owner == (user.name, user.created_at) else None
 
 
 @define(eq=False)
@@ -123,15 +123,15 @@ class UserApiDispatcher:
 
     async def _dispatch(self, request: HttpRequest) -> HandlerResult:
         view = await self.programs.elsewhere.cluster.view()
-        person = authenticate_peer(view, self.peer)
-        entry = authorize_route(person, request.method, request.path)
+        user = authenticate_peer(view, self.peer)
+        entry = authorize_route(user, request.method, request.path)
         if entry is None:  # an admin
             return await self.front.dispatch(request)
         match entry.way:
             case RouteBackend.TASK:
-                return await self._handle_container_request(request, entry.pattern, view, person)
+                return await self._handle_container_request(request, entry.pattern, view, user)
             case RouteBackend.PROGRAM:
-                return await self._handle_exec_request(request, entry.pattern, view, person)
+                return await self._handle_exec_request(request, entry.pattern, view, user)
             case RouteBackend.ENGINE:
                 return await self._forward_to_local_engine(request, entry.pattern)
             case RouteBackend.NODE:
@@ -151,9 +151,11 @@ class UserApiDispatcher:
         filters = parse_filters(request.get_query_value("filters"), "id", "name", "label", "status")
         cluster = self.cluster
         with_ended = is_flag_set(request, "all") or "status" in filters
-        found = [*render_containers(await cluster.view(), filters, cluster.node.clock.now(), include_exited=with_ended)]
+        containers = [
+            *render_containers(await cluster.view(), filters, cluster.node.clock.now(), include_exited=with_ended)
+        ]
         limit = request.get_query_value("limit")
-        return json_response(found[: int(limit)] if limit.isdecimal() and int(limit) else found)
+        return json_response(containers[: int(limit)] if limit.isdecimal() and int(limit) else containers)
 
     # --- task containers ---------------------------------------------------------------------------------------------
     async def _handle_container_request(
@@ -193,23 +195,23 @@ class UserApiDispatcher:
     ) -> HandlerResult:
         fields = await _read_body_fields(request, EXEC_CREATE_FIELDS)
         program = build_exec_spec(fields)
-        wanted = RunExec(task.id, program, "")
-        authorize_message(view, user, wanted)
+        exec_request = RunExec(task.id, program, "")
+        authorize_message(view, user, exec_request)
         await self.cluster.record_first(describe_exec("task", format_task_name(view, task), program))
         rebuilt = rebuild_request(request, pattern, task.status.handle, fields)
-        made = await self.programs.elsewhere.create_exec(rebuilt, task.node_id)
-        if isinstance(made, Response) and made.status < 300:
-            self.programs.add(parse_json_response(made)["Id"], user, wanted)
+        response = await self.programs.elsewhere.create_exec(rebuilt, task.node_id)
+        if isinstance(response, Response) and response.status < 300:
+            self.programs.add(parse_json_response(response)["Id"], user, exec_request)
             self.note(task.id, format_command(program.command))
-        return made
+        return response
 
     async def _handle_exec_request(
         self, request: HttpRequest, pattern: str, view: StoreView, user: User
     ) -> HandlerResult:
         """Start, resize or inspect an exec instance that this user has created."""
         elsewhere, exec_id = self.programs.elsewhere, request.path.split("/")[2]
-        wanted, node_id = self.programs.find_request(exec_id, user), elsewhere.programs.get(exec_id)
-        if wanted is None or node_id is None:
+        exec_request, node_id = self.programs.find_request(exec_id, user), elsewhere.programs.get(exec_id)
+        if exec_request is None or node_id is None:
             return HttpRejection(404, f"No such exec instance: {truncate_input(exec_id)}")
         engine = elsewhere.get_engine(node_id)
         if pattern == "/exec/{id}/json":
@@ -219,7 +221,7 @@ class UserApiDispatcher:
         if pattern != "/exec/{id}/start":
             return await engine.forward(rebuild_request(request, pattern, exec_id))
         # check again, since the user's permissions may have changed after the instance was created
-        authorize_message(view, user, wanted)
+        authorize_message(view, user, exec_request)
         fields = await _read_body_fields(request, EXEC_START_FIELDS)
         rebuilt = rebuild_request(request, pattern, exec_id, fields)
         return await engine.forward(rebuilt, has_stdin=not fields.get("Detach"))

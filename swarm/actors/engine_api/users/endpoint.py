@@ -82,8 +82,8 @@ class DockerEndpoint(Actor):
         from swarm.actors.engine_api.users.dispatch import UserApiDispatcher
 
         peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id)
-        person = ImpersonatingClient(self._node.router, peer, caller.address)
-        cluster = evolve(self._api.cluster, person=person, filter_view=partial(filter_view, peer))
+        client = ImpersonatingClient(self._node.router, peer, caller.address)
+        cluster = evolve(self._api.cluster, person=client, filter_view=partial(filter_view, peer))
         front = ApiDispatcher(AuditingEngineBackend(self._api.engine, cluster), self.job, self._node.clock)
         elsewhere = self._exec_registry.elsewhere
         record = partial(record_engine_request, elsewhere, cluster)

@@ -146,10 +146,10 @@ class StoreFeed:
 
     def _send_batch(self, entries: Sequence[Entry]) -> None:
         through = entries[-1].index
-        wanted = tuple(
+        applied = tuple(
             [AppliedEntry(entry.index, entry.term, entry.data) for entry in entries if entry.kind is EntryKind.NORMAL]
         )
-        self._send(ApplyEntries(wanted, through, entries[0].index - 1), through, tuple(entries))
+        self._send(ApplyEntries(applied, through, entries[0].index - 1), through, tuple(entries))
 
     def _send(self, message: ApplyEntries | InstallSnapshot, last_index: Index, entries: tuple[Entry, ...]) -> None:
         store = self._store

@@ -144,11 +144,11 @@ class RaftSnapshotter:
 
     async def _encode_snapshot(self, store: Ref) -> None:
         try:
-            taken = await store.ask(TakeSnapshot(), timeout_s=ENCODE_TIMEOUT_S)
+            snapshot = await store.ask(TakeSnapshot(), timeout_s=ENCODE_TIMEOUT_S)
         except SwarmError as error:
             await self._host.ref.tell(SnapshotAttemptFinished(error.text))
         else:
-            await self._host.ref.tell(SnapshotEncoded(taken))
+            await self._host.ref.tell(SnapshotEncoded(snapshot))
 
     def on_encoded(self, message: SnapshotEncoded) -> None:
         """Save the encoded snapshot, unless a snapshot from the leader has superseded it."""
@@ -197,12 +197,12 @@ class RaftSnapshotter:
     # --- sending snapshots -----------------------------------------------------------------------------------------
     def serve_chunks(self, requests: Iterable[ChunkRequest]) -> None:
         """Supply the chunks that other members need, loading the snapshot first if necessary."""
-        for one in requests:
-            snapshot = self._sendable.get(one.meta.index)
+        for request in requests:
+            snapshot = self._sendable.get(request.meta.index)
             if snapshot is not None:
-                self._supply_chunk(one, snapshot)
+                self._supply_chunk(request, snapshot)
                 continue
-            self._pending_requests.append(one)
+            self._pending_requests.append(request)
             if not self._loading:
                 self._loading = True
                 self._start_job("load", self._load_snapshot)
@@ -223,16 +223,16 @@ class RaftSnapshotter:
         """
         self._loading = False
         snapshot = message.snapshot
-        wanted, self._pending_requests = self._pending_requests, []
+        requests, self._pending_requests = self._pending_requests, []
         if snapshot is None:
             self._unreadable = True
             return
         self._sendable[snapshot.meta.index] = snapshot
-        for one in wanted:
-            if one.meta == snapshot.meta:
-                self._supply_chunk(one, snapshot)
+        for request in requests:
+            if request.meta == snapshot.meta:
+                self._supply_chunk(request, snapshot)
             else:
-                self._raft.report_snapshot(one.to, ok=False)
+                self._raft.report_snapshot(request.to, ok=False)
 
     def _supply_chunk(self, request: ChunkRequest, snapshot: RaftSnapshot) -> None:
         self._raft.supply_chunk(request, len(snapshot.chunks), snapshot.chunks[request.number])
