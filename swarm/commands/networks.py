@@ -39,10 +39,12 @@ def create(
     if "" in subnets:
         exit_with_usage_error("--subnet is empty: use a value such as 10.8.0.0/16, or omit it to get a free subnet")
     with report_usage_errors():
-        wanted = parse_pairs(labels, "--label")
+        parsed_labels = parse_pairs(labels, "--label")
         is_encrypted = _is_encrypted(options)
         subnet, subnet_ipv6 = split_by_family(subnets)
-    request = CreateNetwork(name, subnet, wanted, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6)
+    request = CreateNetwork(
+        name, subnet, parsed_labels, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6
+    )
     created = context.ask(request)
     output.warn(created.warnings)
     context.show(created.network, [created.network.name])
@@ -61,8 +63,8 @@ def _is_encrypted(options: Sequence[str]) -> bool:
 def remove(context: Context, names: Sequence[str]) -> None:
     """Remove the given networks atomically: either all of them or none."""
     networks = context.ask(RemoveNetworks(tuple(names)))
-    gone = [network.name for network in networks]
-    context.show(networks, gone)
+    removed_names = [network.name for network in networks]
+    context.show(networks, removed_names)
 
 
 def list_networks(context: Context, stale: bool, now: float) -> None:
@@ -92,7 +94,7 @@ def inspect(context: Context, names: Sequence[str]) -> None:
     """Show the details of networks, including the services attached to them."""
     details = [context.ask(InspectNetwork(name)) for name in names]
     context.show(
-        details, (one.network.name for one in details), lambda: output.print_sections(map(_build_fields, details))
+        details, (detail.network.name for detail in details), lambda: output.print_sections(map(_build_fields, details))
     )
 
 
@@ -124,8 +126,8 @@ def _format_service(service: NetworkService) -> str:
 
     For IPv6, only the service's own address is shown. Task addresses are long, and `--format json` has them.
     """
-    own = " and ".join(filter(None, (service.address, service.address_ipv6)))
-    names = ", also ".join([service.name, *service.aliases]) + (f" at {own}" if own else "")
-    shown = ", ".join(service.addresses[:ADDRESSES_SHOWN_MAX]) or "no task runs"
+    virtual_ips = " and ".join(filter(None, (service.address, service.address_ipv6)))
+    names = ", also ".join([service.name, *service.aliases]) + (f" at {virtual_ips}" if virtual_ips else "")
+    task_ips = ", ".join(service.addresses[:ADDRESSES_SHOWN_MAX]) or "no task runs"
     more = len(service.addresses) - ADDRESSES_SHOWN_MAX
-    return f"{names}: {shown}" + (f" and {more} more" if more > 0 else "")
+    return f"{names}: {task_ips}" + (f" and {more} more" if more > 0 else "")

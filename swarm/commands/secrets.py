@@ -47,11 +47,11 @@ def create(
 ) -> None:
     """Store the first version of a secret or config."""
     with report_usage_errors():
-        wanted = parse_pairs(labels, "--label")
+        parsed_labels = parse_pairs(labels, "--label")
     if (file is None) is not bool(driver):
         exit_with_usage_error(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
     data = b"" if file is None else _read_content(kind, name, file)
-    view = context.ask(CreateFile(kind, name, data, wanted, template, driver))
+    view = context.ask(CreateFile(kind, name, data, parsed_labels, template, driver))
     context.show(view, [view.name])
 
 
@@ -99,8 +99,8 @@ def _describe_update_result(result: UpdateFileResult) -> str:
 def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
     """Remove the given secrets or configs with all their versions, atomically: either all of them or none."""
     views = context.ask(RemoveFiles(kind, tuple(names)))
-    gone = [view.name for view in views]
-    context.show(views, gone)
+    removed_names = [view.name for view in views]
+    context.show(views, removed_names)
 
 
 def _read_content(kind: FileKind, name: str, file: str) -> bytes:

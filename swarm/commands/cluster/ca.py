@@ -117,10 +117,10 @@ _PROGRESS_HINT = "run `swarm ca show` to list the nodes that are still pending"
 def describe_progress(rotation: RotationView) -> str:
     """Describe how many nodes have switched to the new root and which ones are still pending."""
     behind = rotation.nodes - rotation.moved
-    named = [_describe_pending_node(one) for one in rotation.waiting_for[:NAMES_SHOWN_MAX]]
-    if behind > len(named):
-        named.append(f"{behind - len(named)} more")
-    pending_note = f"; waiting for {', '.join(named)}" if behind else ""
+    labels = [_describe_pending_node(node) for node in rotation.waiting_for[:NAMES_SHOWN_MAX]]
+    if behind > len(labels):
+        labels.append(f"{behind - len(labels)} more")
+    pending_note = f"; waiting for {', '.join(labels)}" if behind else ""
     return f"{rotation.moved} of {rotation.nodes} nodes have moved to the new root{pending_note}"
 
 

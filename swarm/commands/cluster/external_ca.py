@@ -35,10 +35,10 @@ def read_pem(flag: str, source: str) -> bytes:
 def parse_external_ca_urls(external_cas: Sequence[str], root: bytes) -> tuple[str, ...]:
     """Return the external CAs' URLs. Exit with a usage error if a `cacert` differs from `root`."""
     typed = [_parse_flag(text) for text in external_cas]
-    for one in typed:
-        if one.cacert and read_pem("--external-ca cacert", one.cacert).split() != root.split():
+    for flag in typed:
+        if flag.cacert and read_pem("--external-ca cacert", flag.cacert).split() != root.split():
             exit_with_usage_error("--external-ca: cacert must be the same certificate as --cert")
-    return tuple([one.url for one in typed])
+    return tuple([flag.url for flag in typed])
 
 
 def read_external_ca(certificate: str | None, external_cas: Sequence[str]) -> tuple[bytes, tuple[str, ...]]:
@@ -47,7 +47,7 @@ def read_external_ca(certificate: str | None, external_cas: Sequence[str]) -> tu
         if certificate is not None:
             exit_with_usage_error("--cert requires --external-ca, a CA that holds the key")
         return b"", ()
-    source = certificate or next((one.cacert for one in map(_parse_flag, external_cas) if one.cacert), "")
+    source = certificate or next((flag.cacert for flag in map(_parse_flag, external_cas) if flag.cacert), "")
     if not source:
         exit_with_usage_error("--external-ca needs --cert: the root certificate whose key the server holds")
     if source == "-":

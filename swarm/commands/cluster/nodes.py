@@ -47,8 +47,8 @@ def list_nodes(context: Context, stale: bool) -> None:
     views = context.ask(ListNodes(stale=stale))
 
     def build_rows(node_views: Sequence[NodeView]) -> list[tuple[str, ...]]:
-        here = "" if context.is_template else context.ask(GetNodeStatus()).node_id
-        return [format_node_row(view, here) for view in node_views]
+        local_node_id = "" if context.is_template else context.ask(GetNodeStatus()).node_id
+        return [format_node_row(view, local_node_id) for view in node_views]
 
     listing.show_list(context, views, Listing(NODES_HEADER, build_rows, lambda view: view.node.id, NODE_FILTER_KEYS))
     if not context.quiet and context.format == "table":
@@ -75,10 +75,10 @@ def inspect(context: Context, names: Sequence[str], now: float) -> None:
 
 def list_node_tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None:
     """List the tasks on the given nodes. With `all`, include past tasks."""
-    asked = [
+    requests = [
         ListTasks(node=context.ask(GetNode(_resolve_self_alias(context, name))).node.id, all=all) for name in names
     ]
-    print_tasks(context, [view for request in asked for view in context.ask(request)], now)
+    print_tasks(context, [view for request in requests for view in context.ask(request)], now)
 
 
 def _print_details(context: Context, views: Iterable[NodeView], now: float) -> None:
@@ -166,8 +166,8 @@ def set_role(context: Context, names: Sequence[str], role: Role) -> None:
     The local node is demoted last, because as a worker it could not forward the remaining requests.
     """
     if role is Role.WORKER and len(names) > 1:
-        here = context.ask(GetNodeStatus()).node_id
-        names = sorted(_resolve_node_ids(context, names), key=lambda id: id == here)
+        local_node_id = context.ask(GetNodeStatus()).node_id
+        names = sorted(_resolve_node_ids(context, names), key=lambda id: id == local_node_id)
     _update_node_specs(context, names, lambda spec: evolve(spec, desired_role=role))
 
 
@@ -249,10 +249,10 @@ def warn_about_labels(labels: Mapping[str, str]) -> None:
 
 def update_node_spec(context: Context, name: str, change_spec: Callable[[NodeSpec], NodeSpec]) -> NodeView:
     """Apply `change_spec` to a node's spec and write it back, retrying if the node was modified concurrently."""
-    who = _resolve_self_alias(context, name)
+    name_or_id = _resolve_self_alias(context, name)
 
     def build_request() -> UpdateNode:
-        node = context.ask(GetNode(who)).node
+        node = context.ask(GetNode(name_or_id)).node
         return UpdateNode(node.id, node.version, change_spec(node.spec))
 
     return context.update_with_retry(build_request)

@@ -58,23 +58,25 @@ def _wait_for_move(context: Context, move: TaskMove, wait: WaitOptions) -> None:
             wait_for_service(context, context.ask(GetService(move.service_id)).service, wait)
             return
         if not is_marked_for_rebalance(view.task):
-            why = view.task.reason.text if view.task.reason is not None else "no better node is available now"
-            exit_with_error(f"{move.task_name} stays on {move.source}: {why}", ExitCode.FAILED)
+            reason = view.task.reason.text if view.task.reason is not None else "no better node is available now"
+            exit_with_error(f"{move.task_name} stays on {move.source}: {reason}", ExitCode.FAILED)
         others = context.ask(ListTasks(service=move.service_id))
         newer = [
-            one.task for one in others if one.task.slot == view.task.slot and one.task.created_at > view.task.created_at
+            other.task
+            for other in others
+            if other.task.slot == view.task.slot and other.task.created_at > view.task.created_at
         ]
-        failed = next((one for one in newer if one.status.state in _FAILED_STATES), None)
+        failed = next((task for task in newer if task.status.state in _FAILED_STATES), None)
         is_late = monotonic_seconds() > until
         if failed is not None or is_late:
-            why = (
+            reason = (
                 f"the replacement task failed: {failed.status.error}"
                 if failed
                 else "the replacement task did not start in time"
             )
-            context.ask(CancelTaskMove(move.task_id, why))
+            context.ask(CancelTaskMove(move.task_id, reason))
             exit_with_error(
-                f"{move.task_name} stays on {move.source}: {why}",
+                f"{move.task_name} stays on {move.source}: {reason}",
                 ExitCode.NOT_CONVERGED if is_late else ExitCode.FAILED,
             )
         sleep_blocking(POLL_INTERVAL_S)

@@ -73,8 +73,8 @@ def list_tokens(context: Context, now: float) -> None:
 def remove_tokens(context: Context, ids: Sequence[str]) -> None:
     """Remove the given tokens atomically: either all of them or none."""
     removed = context.ask(RemoveTokens(tuple(ids)))
-    gone = [_get_token_id(view) for view in removed]
-    context.show(removed, gone)
+    removed_ids = [_get_token_id(view) for view in removed]
+    context.show(removed, removed_ids)
 
 
 def _get_token_id(view: LimitedTokenView) -> str:
@@ -82,6 +82,6 @@ def _get_token_id(view: LimitedTokenView) -> str:
 
 
 def _build_row(now: float, view: LimitedTokenView) -> tuple[str, ...]:
-    left = "any" if view.uses_left is None else str(view.uses_left)
+    uses_left = "any" if view.uses_left is None else str(view.uses_left)
     created = f"{output.format_age(now, view.created_at)} ago"
-    return view.id, view.role.name.lower(), left, created, output.format_time(view.expires_at)
+    return view.id, view.role.name.lower(), uses_left, created, output.format_time(view.expires_at)

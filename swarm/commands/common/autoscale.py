@@ -17,10 +17,10 @@ _METRIC_EXAMPLES_HINT = "use cpu=70%, memory=80%, command='wc -l </tmp/queue'=10
 
 def parse_replica_bounds(text: str) -> tuple[int, int]:
     """Parse a range such as `2..10` into the minimum and maximum replica count."""
-    found = _BOUNDS_PATTERN.match(text.strip())
-    if not found:
+    match = _BOUNDS_PATTERN.match(text.strip())
+    if not match:
         raise ValueError(f"{text!r} is not MIN..MAX: use a range such as 2..10, or {AUTOSCALE_OFF}")
-    return int(found[1]), int(found[2])
+    return int(match[1]), int(match[2])
 
 
 def parse_metric(text: str) -> ScaleMetric:

@@ -33,9 +33,9 @@ def _make_name_completer(kind: str = "") -> Completer:
 
     def complete(ctx: click.Context, incomplete: str) -> list[str]:
         group = "" if ctx.parent is None else ctx.parent.info_name or ""
-        known = _fetch_names(kind or group, ctx.params.get("socket"))
+        names = _fetch_names(kind or group, ctx.params.get("socket"))
         typed = ctx.params.get("names") or ()
-        return [name for name in known if name.startswith(incomplete) and name not in typed]
+        return [name for name in names if name.startswith(incomplete) and name not in typed]
 
     return complete
 

@@ -138,9 +138,9 @@ def resolve_socket_path(socket_flag: str | None) -> str:
     """Return the path of the local daemon's socket, or `context:NAME` for a remote cluster."""
     if socket_flag is not None and socket_flag.startswith(CONTEXT_SCHEME):
         return socket_flag  # Already resolved by a calling command.
-    named = parse_path_flag("--socket", socket_flag)
-    if named or (from_environment := os.environ.get("SWARM_SOCKET")):
-        return str(named or from_environment)
+    flag_path = parse_path_flag("--socket", socket_flag)
+    if flag_path or (from_environment := os.environ.get("SWARM_SOCKET")):
+        return str(flag_path or from_environment)
     return _resolve_remote_context() or str(default_state_dir() / SOCKET_NAME)
 
 
@@ -209,11 +209,11 @@ def parse_duration_flag(flag: str, text: str) -> float:
 
 def parse_choice_flag(flag: str, choices: type[E], text: str, *, any_case: bool = False) -> E:
     """Parse a flag's value as an enum member. If it is invalid, exit with a usage error that lists the choices."""
-    known = {one.value if isinstance(one.value, str) else one.name.lower(): one for one in choices}
+    by_name = {choice.value if isinstance(choice.value, str) else choice.name.lower(): choice for choice in choices}
     word = text.lower() if any_case else text
-    if word not in known:
-        exit_with_usage_error(f"{flag} {text!r} is not valid: use one of {', '.join(known)}")
-    return known[word]
+    if word not in by_name:
+        exit_with_usage_error(f"{flag} {text!r} is not valid: use one of {', '.join(by_name)}")
+    return by_name[word]
 
 
 def fail(error: SwarmError) -> NoReturn:
@@ -234,8 +234,8 @@ def _get_root_node_hint(error: SwarmError) -> str:
     """Return a hint to rerun the command as root if the user's default socket could not be reached and root has a state
     directory on this host. Otherwise return an empty string.
     """
-    own, asked = default_state_dir(), getattr(error, "path", "")
-    if asked == str(own / SOCKET_NAME) and own != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
+    state_dir, socket_path = default_state_dir(), getattr(error, "path", "")
+    if socket_path == str(state_dir / SOCKET_NAME) and state_dir != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
         return (
             "this machine has a node state directory that belongs to root: run the command as root to reach that node"
         )
@@ -285,10 +285,10 @@ def read_secret(text: str | None, env_var: str, flag: str) -> str | None:
     if not text:
         exit_with_usage_error(f"{flag} is empty; use {flag} -, @FILE or {env_var}")
     if text == "-":
-        found = sys.stdin.readline(SECRET_BYTES_MAX).strip()
+        secret = sys.stdin.readline(SECRET_BYTES_MAX).strip()
     elif text.startswith("@"):
         try:
-            found = read_at_most(text[1:], SECRET_BYTES_MAX).decode().strip()
+            secret = read_at_most(text[1:], SECRET_BYTES_MAX).decode().strip()
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"{flag} {text}: {describe_read_error(error)}")
     else:
@@ -297,6 +297,6 @@ def read_secret(text: str | None, env_var: str, flag: str) -> str | None:
             f"shell's history; use {flag} - (standard input), {flag} @FILE or {env_var} instead"
         )
         return text
-    if not found:
+    if not secret:
         exit_with_usage_error(f"{flag} {text}: the input is empty")
-    return found
+    return secret

@@ -23,10 +23,10 @@ def exit_if_expected(error: BaseException) -> None:
     from swarm.ports.network.net import DialError  # Imported here because it loads trio.
 
     errors = flatten_errors(error)
-    if not all(isinstance(each, (*_CLEAN_EXIT_EXCEPTIONS, SwarmError, DialError, OSError)) for each in errors):
+    if not all(isinstance(leaf, (*_CLEAN_EXIT_EXCEPTIONS, SwarmError, DialError, OSError)) for leaf in errors):
         return
     # An exit has already printed its reason, and errors that accompany Ctrl-C are only its consequences.
-    first = next((each for each in errors if isinstance(each, _CLEAN_EXIT_EXCEPTIONS)), errors[0])
+    first = next((leaf for leaf in errors if isinstance(leaf, _CLEAN_EXIT_EXCEPTIONS)), errors[0])
     if isinstance(first, SwarmError):
         fail(first)
     if isinstance(first, DialError):

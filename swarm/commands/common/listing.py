@@ -42,21 +42,21 @@ class Listing(Generic[V]):
 def show_list(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
     """Print the list in the requested format. An unknown column or filter is a usage error."""
     with report_usage_errors():
-        found = apply_filters(views, context.filters, listing.keys)
+        matching = apply_filters(views, context.filters, listing.keys)
         if context.is_template and not context.quiet:
             # Templates can also use the filter keys that have no column in the table.
             hidden = [key for key in listing.keys if key.upper() not in listing.header and key.isidentifier()]
             hidden = [key for key in hidden if key != "label"]
             rows = [
                 tuple(map(output.sanitize, (*row, *(next(iter(listing.keys[key](view)), "") for key in hidden))))
-                for view, row in zip(found, listing.rows(found), strict=True)
+                for view, row in zip(matching, listing.rows(matching), strict=True)
             ]
             _print_with_template(context.format, (*listing.header, *map(str.upper, hidden)), rows)
             return
     context.show(
-        found,
-        [listing.id_of(view) for view in found],
-        lambda: output.print_table(listing.header, listing.rows(found), no_truncate=context.whole),
+        matching,
+        [listing.id_of(view) for view in matching],
+        lambda: output.print_table(listing.header, listing.rows(matching), no_truncate=context.whole),
     )
 
 
@@ -64,16 +64,19 @@ def apply_filters(
     views: Iterable[V], filters: Sequence[str], keys: Mapping[str, Callable[[V], Iterable[str]]]
 ) -> list[V]:
     """Return the views that match all filters. Raises `ValueError` for a malformed or unknown filter."""
-    wanted: dict[str, list[str]] = {}
+    values_by_key: dict[str, list[str]] = {}
     for text in filters:
         key, equals, value = text.partition("=")
         if key not in keys or not equals:
             raise ValueError(f"--filter {text!r} is not valid: use KEY=VALUE with {', '.join(keys)}")
-        wanted.setdefault(key, []).append(value)
+        values_by_key.setdefault(key, []).append(value)
     return [
         view
         for view in views
-        if all(any(_matches_filter(key, value, keys[key](view)) for value in values) for key, values in wanted.items())
+        if all(
+            any(_matches_filter(key, value, keys[key](view)) for value in values)
+            for key, values in values_by_key.items()
+        )
     ]
 
 

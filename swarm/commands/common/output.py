@@ -105,7 +105,7 @@ def exit_if_reader_gone() -> None:
     """Exit if the reader has closed the output pipe. This is detected even when there is nothing to write."""
     watched = select.poll()
     watched.register(sys.stdout.fileno(), 0)
-    if any(what & select.POLLERR for _, what in watched.poll(0)):
+    if any(events & select.POLLERR for _, events in watched.poll(0)):
         redirect_to_devnull(sys.stdout)
         raise SystemExit(0)
 
@@ -146,9 +146,9 @@ def format_task_count(count: int) -> str:
 
 def print_fields(fields: Iterable[tuple[str, str]]) -> None:
     """Print `Name:  value` lines with aligned values; lines with an empty value are left out."""
-    shown = [(name, sanitize(value)) for name, value in fields if value]
-    width = max((len(name) for name, _ in shown), default=0)
-    print_lines(f"{name + ':':<{width + 1}} {value}" for name, value in shown)
+    rows = [(name, sanitize(value)) for name, value in fields if value]
+    width = max((len(name) for name, _ in rows), default=0)
+    print_lines(f"{name + ':':<{width + 1}} {value}" for name, value in rows)
 
 
 def print_sections(objects: Iterable[Iterable[tuple[str, str]]]) -> None:

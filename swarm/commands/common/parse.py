@@ -31,10 +31,10 @@ _SIZE_FACTORS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 def parse_size(text: str) -> int:
     """Parse a size such as `512m`, `2g` or `64MiB` into bytes. Units are powers of 1024, and a plain number means bytes."""
-    found = _SIZE_PATTERN.match(text.strip())
-    if not found:
+    match = _SIZE_PATTERN.match(text.strip())
+    if not match:
         raise ValueError(f"{text!r} is not a size: use 512m, 2g or a number of bytes")
-    return int(float(found[1]) * _SIZE_FACTORS[found[2].lower()])
+    return int(float(match[1]) * _SIZE_FACTORS[match[2].lower()])
 
 
 def parse_swap_size(text: str) -> int | None:
@@ -66,7 +66,7 @@ def split_command(text: str) -> tuple[str, ...]:
     Unlike in a shell, a backslash in double quotes is dropped before any character, and `\\n` and `\\t` are a newline
     and a tab.
     """
-    found: list[str] = []
+    words: list[str] = []
     is_open, position = False, 0
     while position < len(text):
         part = _WORD_PART_PATTERN.match(text, position)
@@ -77,22 +77,22 @@ def split_command(text: str) -> tuple[str, ...]:
             is_open = False
             continue
         if not is_open:
-            found.append("")
+            words.append("")
         is_open = True
-        found[-1] += part["single"] or re.sub(
+        words[-1] += part["single"] or re.sub(
             r"\\(.)",
-            lambda it: _ESCAPE_CHARACTERS.get(it[1], it[1]),
+            lambda match: _ESCAPE_CHARACTERS.get(match[1], match[1]),
             part["double"] or part["plain"] or "",
             flags=re.DOTALL,
         )
-    return tuple(found)
+    return tuple(words)
 
 
 def find_shell_operator(text: str) -> str:
     """Return the first unquoted, unescaped shell operator in a command, or "" if there is none."""
     bare = " ".join(re.sub(r"\\.", " ", part["plain"] or "") for part in _WORD_PART_PATTERN.finditer(text))
-    found = re.search("[;&|<>]{1,2}", bare)
-    return found[0] if found else ""
+    match = re.search("[;&|<>]{1,2}", bare)
+    return match[0] if match else ""
 
 
 def parse_host_entry(text: str) -> str:
@@ -121,15 +121,15 @@ def parse_fields(
     parts: Iterable[str], label: str, allowed_keys: frozenset[str], aliases: Mapping[str, str] = MappingProxyType({})
 ) -> dict[str, str]:
     """Parse `key=value` fields. Each key must be in `allowed_keys` and must not be repeated with a different value."""
-    found: dict[str, str] = {}
+    fields: dict[str, str] = {}
     for part in parts:
         value = part.partition("=")[2].strip()
         key = aliases.get(_get_field_key(part), _get_field_key(part))
         if key not in allowed_keys:
             raise ValueError(f"{label}: unknown field {key!r}; the valid fields are {', '.join(sorted(allowed_keys))}")
-        if found.setdefault(key, value) != value:
+        if fields.setdefault(key, value) != value:
             raise ValueError(f"{label}: {key} is given twice, with different values")
-    return found
+    return fields
 
 
 def _get_field_key(part: str) -> str:
@@ -260,10 +260,12 @@ def _parse_share_mount(text: str, parts: Sequence[str]) -> Mount:
     if not values.get("target"):
         raise ValueError(f"mount {text!r} has no target: write type=nfs,source=nas:/export/data,target=/data")
     try:
-        found = build_share_options(values["type"].lower(), values.get("source", ""), options, values.get("secret", ""))
+        share_options = build_share_options(
+            values["type"].lower(), values.get("source", ""), options, values.get("secret", "")
+        )
     except ValueError as error:
         raise ValueError(f"mount {text!r}: {error}") from None
-    return Mount(target=values["target"], read_only=_parse_bool_field(values, "readonly"), driver_options=found)
+    return Mount(target=values["target"], read_only=_parse_bool_field(values, "readonly"), driver_options=share_options)
 
 
 def _collect_pairs(parts: Iterable[str], field: str) -> dict[str, str]:
@@ -295,8 +297,8 @@ def parse_security_option(text: str, read_profile: Callable[[str], str] = _rejec
 
     `read_profile` returns the content of a seccomp profile.
     """
-    found = _SECURITY_OPTION_PATTERN.fullmatch(text.strip())
-    name, value = found.groups() if found else ("", None)
+    match = _SECURITY_OPTION_PATTERN.fullmatch(text.strip())
+    name, value = match.groups() if match else ("", None)
     if name == "no-new-privileges":
         value = (value or "true").lower()
     if not value or (name == "no-new-privileges" and value not in ("true", "false")):

@@ -181,10 +181,10 @@ def wait_for_service(context: Context, service: Service, wait: WaitOptions, is_r
 def _fetch_placement_advice(context: Context, service: Service) -> str:
     """Return the smallest change that would let a pending task be scheduled, as `svc why` shows it, or "" if none is known."""
     try:
-        why = context.ask_or_raise(ExplainService(service.id), timeout_s=LOG_TAIL_TIMEOUT_S)
+        explanation = context.ask_or_raise(ExplainService(service.id), timeout_s=LOG_TAIL_TIMEOUT_S)
     except SwarmError:
         return ""
-    return next((slot.advice for slot in why.slots if slot.advice), "")
+    return next((slot.advice for slot in explanation.slots if slot.advice), "")
 
 
 def _follow_service(context: Context, service: Service, wait: WaitOptions, is_removal: bool) -> None:
@@ -301,8 +301,8 @@ def _print_log_tail(context: Context, task: TaskId) -> None:
     try:
         for item in context.stream(FollowLogs(task, tail=LOG_TAIL_LINES), timeout_s=LOG_TAIL_TIMEOUT_S):
             if item.line is not None:
-                said = item.line.data.decode(errors="replace")  # Keeps its colors.
-                output.write_stderr(f"{item.task_name}@{output.sanitize(item.node_name)} | {said}\n")
+                text = item.line.data.decode(errors="replace")  # Keeps its colors.
+                output.write_stderr(f"{item.task_name}@{output.sanitize(item.node_name)} | {text}\n")
     except SwarmError:
         pass  # The error is still reported without them.
 
@@ -328,8 +328,8 @@ def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:
     try:
         for last in iter_progress(context, WatchDrain(node.id), wait, display):
             blocked = "".join(f", {text}" for text in last.blocked[:2])
-            what = "drained" if last.converged else f"{_format_remaining_count(last)} still here"
-            display.show(f"{name}: {what}{blocked}")
+            status = "drained" if last.converged else f"{_format_remaining_count(last)} still here"
+            display.show(f"{name}: {status}{blocked}")
             if last.converged:
                 break
     except TimeoutError:

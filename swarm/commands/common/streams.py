@@ -80,8 +80,10 @@ def sanitize(text: str) -> str:
     """Return `text` as a single line with terminal control characters escaped. Text from nodes and tasks is untrusted."""
     if text.isprintable():
         return text
-    shown = (each if each.isprintable() else each.encode("unicode_escape").decode() for each in " ".join(text.split()))
-    return "".join(shown)
+    escaped = (
+        char if char.isprintable() else char.encode("unicode_escape").decode() for char in " ".join(text.split())
+    )
+    return "".join(escaped)
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, no_truncate: bool = False) -> None:
@@ -104,7 +106,7 @@ def measure_width(text: str) -> int:
     """
     if text.isascii():
         return len(text)
-    return sum(2 if east_asian_width(each) in "WF" else not combining(each) for each in text)
+    return sum(2 if east_asian_width(char) in "WF" else not combining(char) for char in text)
 
 
 def _compute_column_widths(table: Sequence[Sequence[str]]) -> list[int]:
@@ -126,9 +128,9 @@ def fit_table(table: list[tuple[str, ...]], width_max: int) -> list[tuple[str, .
     ):
         excess = _compute_table_width(table) - width_max
         if excess > 0 and header in table[0]:
-            at = table[0].index(header)
-            length = max(_compute_column_widths(table)[at] - excess, length_min)
-            table = [(*row[:at], shorten(row[at], length), *row[at + 1 :]) for row in table]
+            column = table[0].index(header)
+            length = max(_compute_column_widths(table)[column] - excess, length_min)
+            table = [(*row[:column], shorten(row[column], length), *row[column + 1 :]) for row in table]
     return table
 
 
@@ -143,8 +145,10 @@ def _truncate_end(text: str, length: int) -> str:
 
 def truncate_middle(text: str, length: int) -> str:
     """Shorten `text` to `length` by removing its middle, keeping twice as much of the end as of the start."""
-    kept = length - 5
-    return text if len(text) <= length else f"{text[: kept // 3].rstrip()} ... {text[kept // 3 - kept :].lstrip()}"
+    budget = length - 5
+    return (
+        text if len(text) <= length else f"{text[: budget // 3].rstrip()} ... {text[budget // 3 - budget :].lstrip()}"
+    )
 
 
 def _get_terminal_width() -> int:

@@ -70,15 +70,15 @@ def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
             "have an address"
         )
     is_open = mode is PublishMode.INGRESS and not at_address
-    for at, number in enumerate(targets):
-        number_open = openings[at] if published else 0
+    for index, number in enumerate(targets):
+        number_open = openings[index] if published else 0
         yield Port(number, number_open, protocol, PublishMode.HOST, name, at_address, is_mode_open=is_open)
 
 
 def _parse_port_range(item: ComposeValue, text: str) -> list[int]:
     """Parse a port such as `80` or a range such as `8000-8005` into a list of port numbers."""
-    found = _PORT_RANGE_PATTERN.match(text)
-    first, last = (int(found[1]), int(found[2] or found[1])) if found else (1, 0)
+    match = _PORT_RANGE_PATTERN.match(text)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
     if first <= last < first + PORTS_PER_ENTRY_MAX:
         return list(range(first, last + 1))
     item.refuse(
@@ -96,11 +96,11 @@ _SELINUX_OPTIONS = ("z", "Z")
 
 
 def parse_mounts(element: ComposeValue, scope: ComposeScope) -> tuple[Mount, ...]:
-    found = [
-        _parse_long_mount(it, scope) if isinstance(it.value, dict) else _parse_short_mount(it, scope)
-        for it in element.items()
+    mounts = [
+        _parse_long_mount(item, scope) if isinstance(item.value, dict) else _parse_short_mount(item, scope)
+        for item in element.items()
     ]
-    return tuple([mount for mount in found if mount is not None])
+    return tuple([mount for mount in mounts if mount is not None])
 
 
 def _parse_short_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
@@ -116,14 +116,14 @@ def _parse_short_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     )
     if mount is None:
         return None
-    known, ignored = (BIND_PROPAGATIONS, ("nocopy",)) if mount.type is MountType.BIND else (("nocopy",), ())
+    supported, ignored = (BIND_PROPAGATIONS, ("nocopy",)) if mount.type is MountType.BIND else (("nocopy",), ())
     options = [word for word in words.split(",") if word and word not in ("ro", "rw", *ignored, *_NON_LINUX_OPTIONS)]
     for word in [word for word in options if word in _SELINUX_OPTIONS]:
         item.warn(f"option {word} is ignored: {SELINUX_HINT}")
         options.remove(word)
     for word in options:
-        if word not in known:
-            item.refuse(f"option {word!r} is not supported here: use ro, rw, {', '.join(known)}")
+        if word not in supported:
+            item.refuse(f"option {word!r} is not supported here: use ro, rw, {', '.join(supported)}")
     return evolve(mount, read_only="ro" in words.split(","), options=(*mount.options, *options))
 
 
@@ -204,7 +204,7 @@ _DEFAULT_TMPFS_OPTIONS = ("rw", "nosuid", "nodev")
 
 def parse_tmpfs_mounts(element: ComposeValue) -> tuple[Mount, ...]:
     """Parse entries such as `TARGET` or `TARGET:size=64m,mode=1777`. Other options are passed through to the engine."""
-    found = []
+    mounts = []
     for item in element.items():
         target, _, words = item.text().partition(":")
         mount = Mount(target, type=MountType.TMPFS)
@@ -218,8 +218,8 @@ def parse_tmpfs_mounts(element: ComposeValue) -> tuple[Mount, ...]:
                 mount = evolve(mount, read_only=True)
             elif word not in _DEFAULT_TMPFS_OPTIONS:
                 mount = evolve(mount, options=(*mount.options, word))
-        found.append(mount)
-    return tuple(found)
+        mounts.append(mount)
+    return tuple(mounts)
 
 
 # --- secrets and configs -------------------------------------------------------------------------------------------
@@ -277,7 +277,7 @@ def _is_plausible_mode(mode: int) -> bool:
     execute without being able to read.
     """
     owner, group, others = mode >> 6 & 7, mode >> 3 & 7, mode & 7
-    return group & ~owner == others & ~group == 0 and all(it in (0, 4, 5, 6, 7) for it in (owner, group, others))
+    return group & ~owner == others & ~group == 0 and all(digit in (0, 4, 5, 6, 7) for digit in (owner, group, others))
 
 
 # --- networks ------------------------------------------------------------------------------------------------------
@@ -291,16 +291,16 @@ def parse_networks(
 
     The service's key in the file is added as an alias on each network.
     """
-    named = element.get_named_entries() or {DEFAULT_NETWORK: evolve(element, value=None)}
-    found = []
-    for key, item in named.items():
+    entries = element.get_named_entries() or {DEFAULT_NETWORK: evolve(element, value=None)}
+    attachments = []
+    for key, item in entries.items():
         aliases = (
             item.fields("services.NAME.networks.NETWORK")["aliases"].read_texts() if item.value is not None else ()
         )
-        if key in scope.local_networks and len(named) > 1:
+        if key in scope.local_networks and len(entries) > 1:
             item.refuse(f"network {scope.local_networks[key]} cannot be combined with other networks")
         elif key in scope.networks:
-            found.append(NetworkAttachment(scope.networks[key], tuple(dict.fromkeys([service, *aliases]))))
+            attachments.append(NetworkAttachment(scope.networks[key], tuple(dict.fromkeys([service, *aliases]))))
         elif key not in scope.local_networks:
             item.refuse(f"network {key} is not declared: add it to the top-level networks")
-    return tuple(found), not found and any(scope.local_networks.get(key) == HOST_NETWORK for key in named)
+    return tuple(attachments), not attachments and any(scope.local_networks.get(key) == HOST_NETWORK for key in entries)

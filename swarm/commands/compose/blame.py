@@ -41,8 +41,12 @@ def _iter_parts(element: ComposeValue) -> Iterator[tuple[ComposeValue, Value, Pa
     """Yield each part of a value, together with the value without that part and a function that replaces the part."""
     value = element.value
     if isinstance(value, list) and len(value) <= SEARCHED_ENTRIES_MAX:
-        for at, item in enumerate(element.items()):
-            yield item, [*value[:at], *value[at + 1 :]], lambda new, at=at: [*value[:at], new, *value[at + 1 :]]  # type: ignore[misc]
+        for index, item in enumerate(element.items()):
+            yield (
+                item,
+                [*value[:index], *value[index + 1 :]],
+                lambda new, index=index: [*value[:index], new, *value[index + 1 :]],  # type: ignore[misc]
+            )
     elif isinstance(value, dict) and len(value) <= SEARCHED_ENTRIES_MAX:
         for key, item in zip(value, element.entries().values(), strict=True):
             yield item, _omit_key(value, key), lambda new, key=key: {**value, key: new}  # type: ignore[misc]

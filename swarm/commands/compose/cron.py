@@ -16,15 +16,15 @@ SCHEDULE_SECTION = f"services.NAME.{SCHEDULE_KEY}"
 
 def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue) -> CronSchedule | None:
     """Return the service's cron schedule, or None if it has none."""
-    place = fields.place.entries().get(SCHEDULE_KEY)
-    if place is not None and place.value is not None:
-        return _parse_schedule_key(place)
-    found = parse_cronjob_labels(labels)
-    if found is None:
+    element = fields.place.entries().get(SCHEDULE_KEY)
+    if element is not None and element.value is not None:
+        return _parse_schedule_key(element)
+    parsed = parse_cronjob_labels(labels)
+    if parsed is None:
         return None
-    labelled, why = found
-    if why:
-        deploy.refuse(f"{CRONJOB_LABEL_PREFIX}schedule: {why}")
+    labelled, problem = parsed
+    if problem:
+        deploy.refuse(f"{CRONJOB_LABEL_PREFIX}schedule: {problem}")
     else:
         zone = f"times are in UTC; for another time zone, use {SCHEDULE_KEY} with a time_zone"
         deploy.warn(

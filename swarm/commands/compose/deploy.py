@@ -70,23 +70,23 @@ _DEVICES_SECTION = f"{RESOURCES_SECTION}.reservations.devices[]"
 def parse_gpus(fields: ComposeSection) -> str:
     """Parse a service's GPU request into the format that `Isolation` uses."""
     if isinstance(fields["gpus"].value, list):
-        return next((found for item in fields["gpus"].items() if (found := _parse_gpu_request(item))), "")
-    place: ComposeValue | None = fields["deploy"]  # `parse_resources` validates the keys along this path.
+        return next((gpus for item in fields["gpus"].items() if (gpus := _parse_gpu_request(item))), "")
+    element: ComposeValue | None = fields["deploy"]  # `parse_resources` validates the keys along this path.
     for key in ("resources", "reservations", "devices"):
-        place = place.entries().get(key) if place is not None and isinstance(place.value, dict) else None
-    reserved = (found for item in (place.items() if place is not None else ()) if (found := _parse_gpu_request(item)))
+        element = element.entries().get(key) if element is not None and isinstance(element.value, dict) else None
+    reserved = (gpus for item in (element.items() if element is not None else ()) if (gpus := _parse_gpu_request(item)))
     return next(reserved, "") or fields["gpus"].text()
 
 
 def _parse_gpu_request(item: ComposeValue) -> str:
-    wanted = item.fields(_DEVICES_SECTION)
-    if "gpu" not in wanted["capabilities"].read_texts():
+    device = item.fields(_DEVICES_SECTION)
+    if "gpu" not in device["capabilities"].read_texts():
         item.refuse(
             "only devices with the capability gpu can be reserved; list other devices under the service's devices key"
         )
         return ""
-    ids = wanted["device_ids"].read_texts()
-    count = wanted["count"].text()
+    ids = device["device_ids"].read_texts()
+    count = device["count"].text()
     return f"device={','.join(ids)}" if ids else "all" if count in ("", "-1") else count
 
 
@@ -155,7 +155,7 @@ def parse_placement(fields: ComposeSection, placement: ComposeSection) -> Placem
     return Placement(
         constraints=placement["constraints"].read_texts(),
         preferences=tuple(_parse_preferences(placement["preferences"])),
-        platforms=tuple([found for found in platforms if found is not None]),
+        platforms=tuple([platform for platform in platforms if platform is not None]),
         max_replicas=placement["max_replicas_per_node"].number(),
     )
 

@@ -79,12 +79,13 @@ def build_compose_file(
 
     Raises `ValueError` for a service that no Compose file can describe.
     """
-    known = {network.id: network for network in networks}
+    networks_by_id = {network.id: network for network in networks}
     used = {make_network_key(use.name): use.name for spec in services for use in spec.task.networks}
     tree: YamlMapping = {
         "services": {_strip_stack_prefix(stack, spec.name): _export_service(stack, spec) for spec in services},
         "networks": {
-            _strip_stack_prefix(stack, name): _export_network(stack, name, known.get(key)) for key, name in used.items()
+            _strip_stack_prefix(stack, name): _export_network(stack, name, networks_by_id.get(key))
+            for key, name in used.items()
         },
         "volumes": {
             mount.source: _export_volume(mount, (replication_policies or {}).get(mount.source))
@@ -95,8 +96,8 @@ def build_compose_file(
     for kind in FileKind:
         names = sorted({use.name for spec in services for use in spec.task.files if use.kind is kind})
         tree[f"{kind}s"] = {name: {"external": True} for name in names}
-    found: YamlMapping = _escape_dollars(_drop_empty(tree))
-    return found
+    document: YamlMapping = _escape_dollars(_drop_empty(tree))
+    return document
 
 
 def _strip_stack_prefix(stack: str, name: str) -> str:
@@ -133,8 +134,8 @@ def _export_network(stack: str, name: str, network: Network | None) -> YamlMappi
 
 def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
     mounts = spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
-    named = [mount for mount in mounts if mount.type in (MountType.VOLUME, MountType.CLUSTER) and mount.source]
-    yield from (mount for mount in named if not parse_volume_group(mount.source))
+    volumes = [mount for mount in mounts if mount.type in (MountType.VOLUME, MountType.CLUSTER) and mount.source]
+    yield from (mount for mount in volumes if not parse_volume_group(mount.source))
 
 
 def _export_volume(mount: Mount, policy: ReplicationPolicy | None) -> YamlMapping:
@@ -175,9 +176,11 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
     if not isinstance(container, ContainerSpec):
         raise ValueError(f"service {spec.name} does not run a container, so a Compose file cannot describe it")
     is_on_host = container.network is NetworkMode.HOST
-    own = _strip_stack_prefix(stack, spec.name)  # Deploying the file adds this alias automatically.
+    default_alias = _strip_stack_prefix(stack, spec.name)  # Deploying the file adds this alias automatically.
     networks = {
-        _strip_stack_prefix(stack, use.name): _drop_empty({"aliases": [alias for alias in use.aliases if alias != own]})
+        _strip_stack_prefix(stack, use.name): _drop_empty(
+            {"aliases": [alias for alias in use.aliases if alias != default_alias]}
+        )
         for use in task.networks
     }
     driver = task.log_driver
@@ -245,8 +248,8 @@ def _export_healthcheck(health: HealthCheck | None) -> YamlMapping | None:
         return None
     times = {"interval": health.interval_s, "timeout": health.timeout_s, "start_period": health.start_period_s}
     times["start_interval"] = health.start_interval_s
-    shown = {key: _format_duration(value) for key, value in times.items() if value}
-    return _drop_empty({"test": health.test, **shown, "retries": health.retries or None})
+    durations = {key: _format_duration(value) for key, value in times.items() if value}
+    return _drop_empty({"test": health.test, **durations, "retries": health.retries or None})
 
 
 def _export_mount(mount: Mount) -> YamlMapping:
@@ -291,16 +294,16 @@ def _export_file_mode(mode: int | None) -> int | None:
 
 
 def _export_port(port: Port) -> YamlMapping:
-    shown = {"target": port.target, "published": port.published or None, "protocol": str(port.protocol)}
-    return _drop_empty({**shown, "mode": str(port.mode), "name": port.name, "host_ip": port.address})
+    entry = {"target": port.target, "published": port.published or None, "protocol": str(port.protocol)}
+    return _drop_empty({**entry, "mode": str(port.mode), "name": port.name, "host_ip": port.address})
 
 
 def _export_schedule(schedule: CronSchedule | None) -> YamlMapping | None:
     if schedule is None:
         return None
     zone, deadline = schedule.time_zone, _format_duration(schedule.deadline_s)
-    shown = {"times": schedule.times, "time_zone": zone, "overlap": str(schedule.overlap), "deadline": deadline}
-    return _drop_empty({**shown, "paused": schedule.is_paused or None})
+    entry = {"times": schedule.times, "time_zone": zone, "overlap": str(schedule.overlap), "deadline": deadline}
+    return _drop_empty({**entry, "paused": schedule.is_paused or None})
 
 
 def _export_dependency(dependency: Dependency) -> YamlMapping:
@@ -358,7 +361,9 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
 
 
 def _export_resources(resources: Resources) -> YamlMapping:
-    generic = [{"discrete_resource_spec": {"kind": each.kind, "value": each.amount}} for each in resources.generic]
+    generic = [
+        {"discrete_resource_spec": {"kind": resource.kind, "value": resource.amount}} for resource in resources.generic
+    ]
     return _drop_empty(
         {
             "cpus": f"{resources.nano_cpus / 1e9:.9f}".rstrip("0").rstrip(".") if resources.nano_cpus else None,

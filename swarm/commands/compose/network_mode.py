@@ -34,33 +34,33 @@ def get_container_name(service: ComposeValue) -> str:
 
 def parse_networking(fields: ComposeSection, key: str, scope: ComposeScope) -> ServiceNetworking:
     """Parse a service's `network_mode` and `networks`."""
-    place = fields["network_mode"]
-    wanted = place.text()
-    if not wanted:
+    element = fields["network_mode"]
+    mode_text = element.text()
+    if not mode_text:
         uses, is_on_host = attachments.parse_networks(fields["networks"], key, scope)
         return ServiceNetworking(uses, NetworkMode.HOST if is_on_host else NetworkMode.DEFAULT)
     if "networks" in fields:
-        place.refuse("cannot be used together with networks")
-    kind, _, name = wanted.partition(":")
-    if wanted == "none":
-        return ServiceNetworking(of=wanted)
+        element.refuse("cannot be used together with networks")
+    kind, _, name = mode_text.partition(":")
+    if mode_text == "none":
+        return ServiceNetworking(of=mode_text)
     if kind in ("service", "container") and name:
         return ServiceNetworking(of=_resolve_shared_network(fields, kind, name, scope))
-    if wanted in scope.networks:
-        return ServiceNetworking((NetworkAttachment(scope.networks[wanted], (key,)),))
-    mode = place.read_keyword("host", "bridge", default="bridge")
+    if mode_text in scope.networks:
+        return ServiceNetworking((NetworkAttachment(scope.networks[mode_text], (key,)),))
+    mode = element.read_keyword("host", "bridge", default="bridge")
     return ServiceNetworking(mode=NetworkMode.HOST if mode == "host" else NetworkMode.DEFAULT)
 
 
 def _resolve_shared_network(fields: ComposeSection, kind: str, name: str, scope: ComposeScope) -> str:
-    place = fields["network_mode"]
+    element = fields["network_mode"]
     service = scope.containers.get(name, "") if kind == "container" else name
     if kind == "service" and name not in scope.services:
-        place.refuse(
+        element.refuse(
             f"there is no service {name!r} in the file" + (" without a profile" if name in scope.left_out else "")
         )
     if not service:
-        place.warn(f"a container named {name} must be running on each node that may run a task")
+        element.warn(f"a container named {name} must be running on each node that may run a task")
         return f"container:{name}"
     if "ports" in fields and fields["ports"].value:
         fields["ports"].refuse(f"this service shares the network of {service}: publish the ports on that service")

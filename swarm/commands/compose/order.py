@@ -30,7 +30,7 @@ START_CONDITIONS = {
 
 def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope) -> tuple[Dependency, ...]:
     """Parse a service's dependencies, using the services' names in the cluster."""
-    found = []
+    dependencies = []
     for key, item in element.get_named_entries().items():
         if key == service and item.value is None:
             item.warn("ignored: a service cannot wait for itself")
@@ -56,27 +56,30 @@ def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope)
             is_required=is_required,
             is_followed=fields["restart"].read_bool(),
         )
-        found.append(dependency)
-    return tuple(found)
+        dependencies.append(dependency)
+    return tuple(dependencies)
 
 
 def find_awaited_jobs(services: Mapping[str, ComposeValue]) -> frozenset[str]:
     """Return the keys of the services that are the target of a `service_completed_successfully` dependency."""
-    found = set()
-    for place in services.values():
+    jobs = set()
+    for service in services.values():
         # Discard problems here; they are reported when the service itself is parsed.
-        needed = evolve(place, findings=ComposeDiagnostics()).entries().get("depends_on")
+        needed = evolve(service, findings=ComposeDiagnostics()).entries().get("depends_on")
         for key, item in (needed.get_named_entries() if needed is not None else {}).items():
             condition = item.entries().get("condition") if isinstance(item.value, dict) else None
             if condition is not None and START_CONDITIONS.get(condition.text()) is StartCondition.COMPLETED:
-                found.add(key)
-    return frozenset(found)
+                jobs.add(key)
+    return frozenset(jobs)
 
 
 def drop_stopped_dependencies(specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
     """Remove dependencies on services that have zero replicas in the file, as Docker Compose does."""
     stopped = {spec.name for spec in specs if spec.mode in (Replicated(0), ReplicatedJob(0, 0))}
-    return [evolve(spec, after=tuple([it for it in spec.after if it.service not in stopped])) for spec in specs]
+    return [
+        evolve(spec, after=tuple([dependency for dependency in spec.after if dependency.service not in stopped]))
+        for spec in specs
+    ]
 
 
 def break_dependency_cycles(element: ComposeValue, stack: str, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
@@ -92,6 +95,6 @@ def break_dependency_cycles(element: ComposeValue, stack: str, specs: Sequence[S
             if Dependency(needed) not in after[name]:
                 element.refuse(f"these services wait for each other: {chain}")
                 return [*specs]
-            after[name] = tuple([it for it in after[name] if it.service != needed])
+            after[name] = tuple([dependency for dependency in after[name] if dependency.service != needed])
         element.warn(f"these services form a dependency cycle and start in any order: {chain}")
     return [evolve(spec, after=after[spec.name]) for spec in specs]

@@ -25,7 +25,7 @@ def parse_autoscale(element: ComposeValue) -> Autoscale | None:
         return None
     limits = fields["replicas"].read(parse_replica_bounds, None)
     metrics = [item.read(parse_metric, None) for item in fields["metrics"].items()]
-    return limits and Autoscale(*limits, tuple([one for one in metrics if one is not None]))
+    return limits and Autoscale(*limits, tuple([metric for metric in metrics if metric is not None]))
 
 
 def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -> ServiceSpec:
@@ -40,8 +40,8 @@ def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -
 
 def export_scaling_keys(spec: ServiceSpec) -> dict[str, Any]:
     """Return the spec's `x-autoscale` and `x-at-most-one` keys for a Compose file, omitting those that are not set."""
-    found: dict[str, Any] = {}
+    keys: dict[str, Any] = {}
     if rules := spec.autoscale:
         limits = f"{rules.replicas_min}..{rules.replicas_max}"
-        found[AUTOSCALE_KEY] = {"replicas": limits, "metrics": [format_metric(each) for each in rules.metrics]}
-    return found | ({AT_MOST_ONE_KEY: True} if spec.at_most_one else {})
+        keys[AUTOSCALE_KEY] = {"replicas": limits, "metrics": [format_metric(metric) for metric in rules.metrics]}
+    return keys | ({AT_MOST_ONE_KEY: True} if spec.at_most_one else {})

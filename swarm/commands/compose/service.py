@@ -42,21 +42,21 @@ def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> 
     """
     spec = _parse_spec(element, key, scope)
     for problem in _validate_spec(spec):
-        at = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
+        cause = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
         # An error that is already recorded here left a placeholder value, which may be what caused this problem.
-        if not at.is_refused:
-            at.refuse(problem)
+        if not cause.is_refused:
+            cause.refuse(problem)
     return spec
 
 
 def _validate_spec(spec: ServiceSpec) -> list[str]:
     """Return the validation errors for which the leader would reject the spec."""
-    found = find_spec_problems(spec)
+    problems = find_spec_problems(spec)
     try:
         template.validate_templates(spec)
     except ValueError as error:
-        found.append(str(error))
-    return found
+        problems.append(str(error))
+    return problems
 
 
 def _still_has_problem(problem: str, element: ComposeValue, key: str, scope: ComposeScope, value: Value) -> bool:
@@ -202,11 +202,11 @@ def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str
     A name without a value takes its value from the user's environment. If it is not set there either, it stays a bare
     name, which unsets the variable in the container even if the image sets it.
     """
-    own = {
-        name: scope.environment.get(name) if it.value is None else it.read_literal()
-        for name, it in fields["environment"].read_pairs().items()
+    inline = {
+        name: scope.environment.get(name) if entry.value is None else entry.read_literal()
+        for name, entry in fields["environment"].read_pairs().items()
     }
-    known = {**{name: value for name, value in own.items() if value is not None}, **scope.environment}
+    variables = {**{name: value for name, value in inline.items() if value is not None}, **scope.environment}
     files: dict[str, str] = {}
     for item in fields["env_file"].items():
         path, is_required, is_raw = item, True, False
@@ -214,15 +214,15 @@ def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str
             entry = item.fields(f"{_SERVICE_SECTION}.env_file[]")
             path, is_required = entry["path"], entry["required"].read_bool(True)
             is_raw = entry["format"].read_keyword("raw", default="") == "raw"
-        files |= _read_env_file(path, is_required, is_raw, scope, known, files)
-    found: dict[str, str | None] = {**files, **own}
-    for name in [name for name, value in found.items() if value is None]:
+        files |= _read_env_file(path, is_required, is_raw, scope, variables, files)
+    merged: dict[str, str | None] = {**files, **inline}
+    for name in [name for name, value in merged.items() if value is None]:
         fields["environment"].warn(
             f"{name} has no value here or in your environment: the variable is unset in the containers, even if the image sets it"
         )
-    for name in [name for name, value in found.items() if value and not is_valid_utf8(value)]:
+    for name in [name for name, value in merged.items() if value and not is_valid_utf8(value)]:
         fields["environment"].refuse(f"the value of {name} is {NOT_UTF8_MESSAGE}")
-    return tuple([name if value is None else f"{name}={value}" for name, value in found.items()])
+    return tuple([name if value is None else f"{name}={value}" for name, value in merged.items()])
 
 
 def _read_env_file(
@@ -268,17 +268,17 @@ def _parse_extra_hosts(element: ComposeValue) -> tuple[str, ...]:
     if not isinstance(element.value, list):
         return tuple(
             [
-                it.derive(f"{name}:{it.text()}").read(parse.parse_host_entry, "")
-                for name, it in element.entries().items()
+                address.derive(f"{name}:{address.text()}").read(parse.parse_host_entry, "")
+                for name, address in element.entries().items()
             ]
         )
-    found = []
+    hosts = []
     for item in element.items():
         if re.match(r"[^:=]+\Z", item.text()):
             item.warn(f"{item.text()!r} has no address and is ignored: write NAME:IP, as in db:10.0.0.5")
         else:
-            found.append(item.read(parse.parse_host_entry, ""))
-    return tuple(found)
+            hosts.append(item.read(parse.parse_host_entry, ""))
+    return tuple(hosts)
 
 
 def _parse_security_options(element: ComposeValue, scope: ComposeScope) -> tuple[str, ...]:
@@ -304,16 +304,16 @@ def _parse_device(item: ComposeValue) -> str:
 
 
 def _parse_ulimits(element: ComposeValue) -> tuple[str, ...]:
-    found = []
+    ulimits = []
     for name, item in element.entries().items():
         if isinstance(item.value, dict):
             fields = item.fields(f"{_SERVICE_SECTION}.ulimits.LIMIT")
             if not ("soft" in fields and "hard" in fields):
                 item.refuse("specify both soft and hard, or one number for both")
-            found.append(f"{name}={fields['soft'].number()}:{fields['hard'].number()}")
+            ulimits.append(f"{name}={fields['soft'].number()}:{fields['hard'].number()}")
         else:
-            found.append(f"{name}={item.number()}")
-    return tuple(found)
+            ulimits.append(f"{name}={item.number()}")
+    return tuple(ulimits)
 
 
 def _parse_healthcheck(element: ComposeValue) -> HealthCheck | None:
@@ -347,5 +347,5 @@ def is_excluded_by_profiles(element: ComposeValue, environment: Mapping[str, str
     """Return True if the service has profiles and none of them is active."""
     value = element.value.get(SourceText("profiles")) if isinstance(element.value, dict) else None
     profiles = element.make_child("profiles", value).read_texts()
-    wanted = {name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")}
-    return bool(profiles) and "*" not in wanted and wanted.isdisjoint(profiles)
+    active = {name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")}
+    return bool(profiles) and "*" not in active and active.isdisjoint(profiles)

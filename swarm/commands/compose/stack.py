@@ -94,7 +94,7 @@ def read_stack(
     top = ComposeValue(tree, "", "", findings).fields("")
     parts = _TopLevelParser(name, sources[0].directory, environment, read_file)
     described = top["services"].entries()
-    services = {key: it for key, it in described.items() if not is_excluded_by_profiles(it, environment)}
+    services = {key: element for key, element in described.items() if not is_excluded_by_profiles(element, environment)}
     left_out = [key for key in described if key not in services]
     if not services:
         profiles_note = ", except those with profiles, none of which is listed in COMPOSE_PROFILES" if described else ""
@@ -102,33 +102,39 @@ def read_stack(
     networks = parts.parse_networks(
         {DEFAULT_NETWORK: ComposeValue(None, f"networks.{DEFAULT_NETWORK}", "", findings), **top["networks"].entries()}
     )
-    volumes = {key: parts.parse_volume(key, place) for key, place in top["volumes"].entries().items()}
+    volumes = {key: parts.parse_volume(key, element) for key, element in top["volumes"].entries().items()}
     files = {
-        (kind, key): parts.parse_file(kind, key, place)
+        (kind, key): parts.parse_file(kind, key, element)
         for kind in FileKind
-        for key, place in top[f"{kind.value}s"].entries().items()
+        for key, element in top[f"{kind.value}s"].entries().items()
     }
-    local = {key: found.name for key, found in networks.items() if _is_host_local_network(found)}
+    local = {key: network.name for key, network in networks.items() if _is_host_local_network(network)}
     scope = ComposeScope(
         name,
         sources[0].directory,
         environment,
         read_file,
-        networks={key: found.name for key, found in networks.items() if key not in local},
+        networks={key: network.name for key, network in networks.items() if key not in local},
         local_networks=local,
         volumes=volumes,
-        files={key: found.name for key, found in files.items()},
+        files={key: file.name for key, file in files.items()},
         services=frozenset(services),
         left_out=frozenset(left_out),
-        containers={get_container_name(place): key for key, place in services.items() if get_container_name(place)},
+        containers={
+            get_container_name(element): key for key, element in services.items() if get_container_name(element)
+        },
         completed=order.find_awaited_jobs(services),
     )
-    found = order.drop_stopped_dependencies([build_service_spec(place, key, scope) for key, place in services.items()])
+    ordered = order.drop_stopped_dependencies(
+        [build_service_spec(element, key, scope) for key, element in services.items()]
+    )
     if not findings.problems:
-        found = order.break_dependency_cycles(ComposeValue(None, "depends_on", sources[0].name, findings), name, found)
-    specs = tuple(found)
-    for spec, place in zip(specs, services.values(), strict=True):
-        parts.claim_name("service", spec.name, place)
+        ordered = order.break_dependency_cycles(
+            ComposeValue(None, "depends_on", sources[0].name, findings), name, ordered
+        )
+    specs = tuple(ordered)
+    for spec, element in zip(specs, services.values(), strict=True):
+        parts.claim_name("service", spec.name, element)
     findings.problems.extend(f"{sources[0].name}: {text}" for text in find_failover_problems(parts.copies, specs))
     if findings.problems:
         raise ComposeError(findings.problems, unset)
@@ -138,15 +144,19 @@ def read_stack(
     return Stack(
         name,
         networks=tuple(
-            [it for it in networks.values() if isinstance(it, NetworkSpec) and ("network", it.name) in used]
+            [
+                network
+                for network in networks.values()
+                if isinstance(network, NetworkSpec) and ("network", network.name) in used
+            ]
         ),
-        files=tuple([it for it in files.values() if isinstance(it, StackFile)]),
+        files=tuple([file for file in files.values() if isinstance(file, StackFile)]),
         services=specs,
         needs=tuple(
             [
-                it
-                for it in (*networks.values(), *files.values())
-                if isinstance(it, ExternalObject) and (it.kind, it.name) in used
+                resource
+                for resource in (*networks.values(), *files.values())
+                if isinstance(resource, ExternalObject) and (resource.kind, resource.name) in used
             ]
         ),
         warnings=(
@@ -157,7 +167,9 @@ def read_stack(
         left_out=tuple([qualify_name(name, key) for key in left_out]),
         copies=tuple(parts.copies),
         volumes=tuple(parts.volumes),
-        built=tuple([spec.name for spec, it in zip(specs, services.values(), strict=True) if "build" in it.entries()]),
+        built=tuple(
+            [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
+        ),
     )
 
 
@@ -188,12 +200,12 @@ class _TopLevelParser:
             element.refuse(f"the cluster-wide name {name} is also used by {other}; names are case-insensitive")
 
     def parse_networks(self, elements: Mapping[str, ComposeValue]) -> dict[str, NetworkSpec | ExternalObject]:
-        found: dict[str, NetworkSpec | ExternalObject] = {}
-        for key, place in elements.items():
-            fields = place.fields("networks.NAME")
+        networks: dict[str, NetworkSpec | ExternalObject] = {}
+        for key, element in elements.items():
+            fields = element.fields("networks.NAME")
             external = self._parse_external("network", key, fields)
             if external is not None:
-                found[key] = external
+                networks[key] = external
                 continue
             driver = fields["driver"].text("overlay")
             if driver == "bridge":
@@ -217,7 +229,7 @@ class _TopLevelParser:
             if subnet_ipv6 and not has_ipv6:
                 fields["ipam"].refuse(f"subnet {subnet_ipv6} needs `enable_ipv6: true`")
             name, labels = fields["name"].text() or qualify_name(self.stack, key), self._parse_labels(fields)
-            found[key] = NetworkSpec(
+            networks[key] = NetworkSpec(
                 name,
                 subnet_text,
                 labels,
@@ -227,9 +239,9 @@ class _TopLevelParser:
                 has_ipv6,
                 subnet_ipv6,
             )
-            self.claim_name("network", name, place)
-            self._record_problems(place, find_name_problem(name, "network"))
-        return found
+            self.claim_name("network", name, element)
+            self._record_problems(element, find_name_problem(name, "network"))
+        return networks
 
     def parse_volume(self, key: str, element: ComposeValue) -> Mount:
         """Parse a volume declaration into a mount without a target."""
@@ -328,13 +340,13 @@ def _split_subnets_by_ip_family(subnets: Sequence[str], ipam: ComposeValue) -> t
 def _parse_network_options(options: ComposeValue) -> tuple[int, bool]:
     """Return the MTU and whether the network must be encrypted. Unknown options are errors."""
     mtu, is_encrypted = 0, False
-    for name, place in options.read_pairs().items():
+    for name, option in options.read_pairs().items():
         if name == MTU_OPTION:
-            mtu = place.number()
+            mtu = option.number()
         elif name == "encrypted":
-            is_encrypted = place.text("true").lower() != "false"
+            is_encrypted = option.text("true").lower() != "false"
         elif name == "com.docker.network.bridge.name":
-            place.warn("ignored: the cluster names its bridges swarm-1, swarm-2 and so on")
+            option.warn("ignored: the cluster names its bridges swarm-1, swarm-2 and so on")
         else:
-            place.refuse(f"there is no such option; networks support {MTU_OPTION} and encrypted")
+            option.refuse(f"there is no such option; networks support {MTU_OPTION} and encrypted")
     return mtu, is_encrypted

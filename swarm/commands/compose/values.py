@@ -41,11 +41,15 @@ class ComposeDiagnostics:
 
     @property
     def warnings(self) -> list[str]:
-        found = []
-        for (_, _, text), places in self._warned.items():
-            others = dict.fromkeys(place.line.rpartition(":")[2] for place in places if place.line != places[0].line)
-            found.append(places[0].format_message(text) + (f" (also in line {', '.join(others)})" if others else ""))
-        return found
+        messages = []
+        for (_, _, text), elements in self._warned.items():
+            others = dict.fromkeys(
+                element.line.rpartition(":")[2] for element in elements if element.line != elements[0].line
+            )
+            messages.append(
+                elements[0].format_message(text) + (f" (also in line {', '.join(others)})" if others else "")
+            )
+        return messages
 
 
 @frozen
@@ -103,7 +107,7 @@ class ComposeValue:
     def items(self) -> list[ComposeValue]:
         """Return the items of a list. A single value is treated as a list of one."""
         if isinstance(self.value, list):
-            return [self.make_child(f"[{at}]", value) for at, value in enumerate(self.value)]
+            return [self.make_child(f"[{index}]", value) for index, value in enumerate(self.value)]
         return [] if self.value is None else [self]
 
     def entries(self) -> dict[str, ComposeValue]:
@@ -125,22 +129,22 @@ class ComposeValue:
 
         Unknown and unsupported keys are errors, and ignored keys cause a warning. Extension keys (`x-...`) are skipped.
         """
-        known = SECTIONS[section]
-        found: dict[str, ComposeValue] = {}
-        for key, place in self.entries().items():
-            if key.startswith("x-") and key not in known:
+        schema = SECTIONS[section]
+        accepted: dict[str, ComposeValue] = {}
+        for key, element in self.entries().items():
+            if key.startswith("x-") and key not in schema:
                 continue
-            if key not in known:
-                near = get_close_matches(key, known, 1)
-                place.refuse("unknown key" + (f"; did you mean {near[0]}?" if near else ""))
-            elif known[key].fate is SupportLevel.REFUSED:
-                if not known[key].usual or place.value != known[key].usual:
-                    place.refuse(f"not supported: {known[key].workaround}")
-            elif known[key].fate is SupportLevel.IGNORED:
-                place.warn(f"ignored: {known[key].text}")
+            if key not in schema:
+                suggestions = get_close_matches(key, schema, 1)
+                element.refuse("unknown key" + (f"; did you mean {suggestions[0]}?" if suggestions else ""))
+            elif schema[key].fate is SupportLevel.REFUSED:
+                if not schema[key].usual or element.value != schema[key].usual:
+                    element.refuse(f"not supported: {schema[key].workaround}")
+            elif schema[key].fate is SupportLevel.IGNORED:
+                element.warn(f"ignored: {schema[key].text}")
             else:
-                found[key] = place
-        return ComposeSection(self, known, found, ComposeValue(None, self.path, self.line, self.findings))
+                accepted[key] = element
+        return ComposeSection(self, schema, accepted, ComposeValue(None, self.path, self.line, self.findings))
 
     # --- reading ---------------------------------------------------------------------------------------------------
     def read(self, parse: Callable[[str], T], default: T) -> T:
@@ -203,17 +207,17 @@ class ComposeValue:
         """Return the pairs of a `NAME: VALUE` mapping or a `NAME=VALUE` list. A name without a value maps to a None value."""
         if not isinstance(self.value, list):
             return self.entries()
-        found: dict[str, ComposeValue] = {}
+        pairs: dict[str, ComposeValue] = {}
         for item in self.items():
             name, equals, value = item.text().partition(separator)
             if not name:
                 item.refuse(f"expected NAME{separator}VALUE")
-            found[name] = item.derive(value) if equals else evolve(item, value=None)
-        return found
+            pairs[name] = item.derive(value) if equals else evolve(item, value=None)
+        return pairs
 
     def read_mapping(self) -> dict[str, str]:
         """Return the pairs of a mapping or a `NAME=VALUE` list, with the values as strings."""
-        return {name: place.read_literal() for name, place in self.read_pairs().items()}
+        return {name: element.read_literal() for name, element in self.read_pairs().items()}
 
 
 @frozen
@@ -239,17 +243,19 @@ class ComposeSection:
 
     def list_other_values(self, *keys: str) -> list[ComposeValue]:
         """Return the values of all keys except `keys`."""
-        return [place for key, place in self._found.items() if key not in keys]
+        return [element for key, element in self._found.items() if key not in keys]
 
     def get_with_alias(self, key: str, alias_value: ComposeValue, parse: Callable[[str], object]) -> ComposeValue:
         """Return the value of `key`, falling back to `alias_value` if `key` is not set. `alias_value` is the value of
         an equivalent key. Setting both keys to conflicting values is an error.
         """
-        here = self[key]
-        values = [evolve(place, findings=ComposeDiagnostics()).read(parse, None) for place in (here, alias_value)]
+        primary = self[key]
+        values = [
+            evolve(element, findings=ComposeDiagnostics()).read(parse, None) for element in (primary, alias_value)
+        ]
         if None not in values and values[0] != values[1]:
-            here.refuse(f"{alias_value.path} has a different value")
-        return alias_value if here.value is None else here
+            primary.refuse(f"{alias_value.path} has a different value")
+        return alias_value if primary.value is None else primary
 
 
 def parse_integer(text: str) -> int:

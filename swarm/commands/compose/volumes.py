@@ -23,7 +23,7 @@ CLUSTER_SPEC_SECTION = f"volumes.NAME.{CLUSTER_SPEC_KEY}"
 
 def find_failover_problems(requests: Iterable[SetVolumeReplication], specs: Iterable[ServiceSpec]) -> Iterator[str]:
     """Yield an error for each service that prevents automatic failover to a volume replica."""
-    names = {one.name for one in requests if one.on_loss is FailoverPolicy.COPY}
+    names = {request.name for request in requests if request.on_loss is FailoverPolicy.COPY}
     for spec in specs:
         if not (spec.at_most_one or isinstance(spec.mode, ReplicatedJob)) and (
             failover_volumes := sorted(names & find_owned_volumes(spec))
@@ -53,9 +53,11 @@ def parse_cluster_spec(element: ComposeValue, volume: Mount) -> CsiVolumeSpec:
     mode = fields["access_mode"].fields(f"{CLUSTER_SPEC_SECTION}.access_mode")
     mount = mode["mount_volume"].fields(f"{CLUSTER_SPEC_SECTION}.access_mode.mount_volume")
     size = fields["capacity_range"].fields(f"{CLUSTER_SPEC_SECTION}.capacity_range")
-    places = fields["accessibility_requirements"].fields(f"{CLUSTER_SPEC_SECTION}.accessibility_requirements")
-    secrets = [one.fields(f"{CLUSTER_SPEC_SECTION}.secrets[]") for one in fields["secrets"].items()]
-    availability = fields["availability"].read_keyword(*[one.name.lower() for one in Availability], default="active")
+    accessibility = fields["accessibility_requirements"].fields(f"{CLUSTER_SPEC_SECTION}.accessibility_requirements")
+    secrets = [item.fields(f"{CLUSTER_SPEC_SECTION}.secrets[]") for item in fields["secrets"].items()]
+    availability = fields["availability"].read_keyword(
+        *[choice.name.lower() for choice in Availability], default="active"
+    )
     return CsiVolumeSpec(
         volume.source,
         volume.driver,
@@ -64,8 +66,8 @@ def parse_cluster_spec(element: ComposeValue, volume: Mount) -> CsiVolumeSpec:
         mode["scope"].read_enum(VolumeScope, VolumeScope.SINGLE),
         mode["sharing"].read_enum(VolumeSharing, VolumeSharing.ONEWRITER),
         volume.driver_options,
-        {one["key"].text(): one["secret"].text() for one in secrets},
-        _parse_topologies(places["requisite"]),
+        {entry["key"].text(): entry["secret"].text() for entry in secrets},
+        _parse_topologies(accessibility["requisite"]),
         labels=volume.labels,
         availability=Availability[availability.upper()],
         file_system=mount["fs_type"].text(),
@@ -76,4 +78,4 @@ def parse_cluster_spec(element: ComposeValue, volume: Mount) -> CsiVolumeSpec:
 
 def _parse_topologies(element: ComposeValue) -> tuple[Topology, ...]:
     section = f"{CLUSTER_SPEC_SECTION}.accessibility_requirements.requisite[]"
-    return tuple([Topology(one.fields(section)["segments"].read_mapping()) for one in element.items()])
+    return tuple([Topology(item.fields(section)["segments"].read_mapping()) for item in element.items()])

@@ -33,11 +33,11 @@ def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = Fals
     try:
         result = _run_examination(context, ExamineCluster(node, all_pairs, images))
     except SwarmError as error:
-        found = None if node or not is_unreachable(error) else _examine_without_leader(context)
-        if found is None:
+        local_result = None if node or not is_unreachable(error) else _examine_without_leader(context)
+        if local_result is None:
             fail(error)
         output.note(f"no leader is reachable, so only this manager was examined: {error.text}")
-        result = found
+        result = local_result
     if context.json:
         counts = {"nodes": result.nodes, "pairs_tried": result.pairs_tried, "pairs": result.pairs}
         counts |= {"ports_tried": result.ports_tried, "names_tried": result.names_tried}
@@ -56,8 +56,8 @@ def _run_examination(context: Context, request: ExamineCluster) -> ExaminationPr
         for item in context.stream(request):
             if item.is_done:
                 return item
-            asked = f"{item.answered} of {output.format_count(item.nodes, 'node')} examined"
-            display.show(asked if item.nodes else "waiting for another examination to finish")
+            status = f"{item.answered} of {output.format_count(item.nodes, 'node')} examined"
+            display.show(status if item.nodes else "waiting for another examination to finish")
         raise SwarmError(ErrorCode.UNAVAILABLE, "the leader changed during the examination; run the command again")
     finally:
         display.show("")
@@ -82,9 +82,9 @@ def _examine_without_leader(context: Context) -> ExaminationProgress | None:
     me = next((view.node for view in views if view.node.id == status.node_id), Node(status.node_id, role=Role.MANAGER))
     voters = [member for member in status.members if not member.learner]
     lost = [
-        UnreachableManager(names.get(one.node_id, one.address), one.problem, one.node_id in facts.locked)
-        for one in voters
-        if not one.reachable
+        UnreachableManager(names.get(voter.node_id, voter.address), voter.problem, voter.node_id in facts.locked)
+        for voter in voters
+        if not voter.reachable
     ]
     norm = NodeBaseline(facts.release, now, is_locked=cluster.settings.autolock)
     examined = ExaminedNode(me, status.hostname, TimedNodeFacts(facts, asked_at, now))
@@ -101,8 +101,8 @@ def _format_findings(findings: Sequence[Finding]) -> Iterator[str]:
     for (_, text, remedy), same in nodes.items():
         kind = "suggestion for " if same[0].is_suggestion else ""
         yield output.sanitize(f"{kind}{_format_node_names(sorted(finding.node for finding in same))}: {text}")
-        place = _format_node_names(sorted(finding.on for finding in same)) if same[0].on else "a manager"
-        yield output.sanitize(f"  on {place}:")
+        location = _format_node_names(sorted(finding.on for finding in same)) if same[0].on else "a manager"
+        yield output.sanitize(f"  on {location}:")
         yield from (f"    {output.sanitize(line)}" for line in remedy.split("\n"))
 
 
@@ -129,9 +129,9 @@ def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> s
     tried = f"; {' and '.join(used)} tried" if used else ""
     suggestions = sum(finding.is_suggestion for finding in result.findings)
     problems = len(result.findings) - suggestions
-    found = output.format_count(problems, "finding") if problems else "all is well"
+    outcome = output.format_count(problems, "finding") if problems else "all is well"
     if suggestions:
-        found += f", {output.format_count(suggestions, 'suggestion')}"
+        outcome += f", {output.format_count(suggestions, 'suggestion')}"
     hint = ""
     if 0 < result.pairs_tried < result.pairs:
         hint = (
@@ -139,4 +139,4 @@ def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> s
             if covers_all_pairs
             else "; run `swarm doctor --all` to probe the other pairs"
         )
-    return f"{examined} examined{tried}: {found}{hint}"
+    return f"{examined} examined{tried}: {outcome}{hint}"

@@ -82,8 +82,8 @@ def run_drill(
     ports = [port for port in _list_port_probes(context, views, target) if _check_port_responds(port)]
     with monitor_ports(ports):
         report = _wait_for_report(context, context.ask(start, timeout_s=what_if.PREDICTION_TIMEOUT_S), seconds, name)
-    found = {"report": report, "ports": [_build_port_document(port) for port in ports]}
-    context.show(found, [name], lambda: output.print_lines(_format_report(report, ports)))
+    document = {"report": report, "ports": [_build_port_document(port) for port in ports]}
+    context.show(document, [name], lambda: output.print_lines(_format_report(report, ports)))
 
 
 def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, name_or_id: str) -> Node:
@@ -100,9 +100,9 @@ def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind:
     if name_or_id:
         fitting = [view for view in fitting if name_or_id == names[view.node.id] or view.node.id.startswith(name_or_id)]
     if not fitting:
-        what = f"{name_or_id} is not a {kind}" if name_or_id else f"the cluster has no {kind}"
+        problem = f"{name_or_id} is not a {kind}" if name_or_id else f"the cluster has no {kind}"
         more = " other than the leader" if kind == "manager" else ""
-        fail(SwarmError(ErrorCode.PRECONDITION, what + more, {"hint": "run `swarm node ls` to list the nodes"}))
+        fail(SwarmError(ErrorCode.PRECONDITION, problem + more, {"hint": "run `swarm node ls` to list the nodes"}))
     return max(fitting, key=lambda view: (view.tasks, view.node.id)).node
 
 

@@ -220,18 +220,20 @@ def _run_event_hook(hook_command: Sequence[str], event: ClusterEvent) -> None:
     contain untrusted text from users and tasks.
     """
     about = build_event_document(event)
-    named = {
+    variables = {
         f"SWARM_EVENT_{key.upper()}": str(value).replace("\0", "")
         for key, value in about.items()
         if key != "attributes"
     }
-    began = monotonic_seconds()
+    started_at = monotonic_seconds()
     try:
-        done = subprocess.run(hook_command, input=output.format_json_line(about).encode(), env={**os.environ, **named})
+        done = subprocess.run(
+            hook_command, input=output.format_json_line(about).encode(), env={**os.environ, **variables}
+        )
     except OSError as error:
         exit_with_usage_error(f"--exec: cannot run {hook_command[0]}: {error.strerror}")
     if done.returncode:
-        took_s = monotonic_seconds() - began
+        took_s = monotonic_seconds() - started_at
         output.note(
             f"warning: {hook_command[0]} exited with code {done.returncode} after {took_s:.1f} s while handling the "
             f"event {format_event(event)}"

@@ -17,14 +17,14 @@ PREDICTION_TIMEOUT_S = 120.0
 
 def show_prediction(context: Context, request: RunWhatIf) -> None:
     """Print the leader's prediction: a summary first, then each task."""
-    found = context.ask(request, timeout_s=PREDICTION_TIMEOUT_S)
+    prediction = context.ask(request, timeout_s=PREDICTION_TIMEOUT_S)
     if context.json:
-        output.print_json(found)
+        output.print_json(prediction)
         return
     if context.quiet:
-        output.print_lines([task.name for task in found.tasks])
+        output.print_lines([task.name for task in prediction.tasks])
         return
-    print_prediction(found, request)
+    print_prediction(prediction, request)
 
 
 def print_prediction(prediction: WhatIfResult, request: RunWhatIf) -> None:

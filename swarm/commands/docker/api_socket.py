@@ -52,8 +52,8 @@ def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
         login = user_logins.load_login(context)
     greeting = f"serving the Docker API of {context} with the permissions of {login.user}; press Ctrl-C to stop"
     try:
-        with _choose_socket_path(path, context, has_command=bool(command)) as place:
-            code = trio.run(_serve_api_socket, CONTEXT_SCHEME + context, place, command, greeting)
+        with _choose_socket_path(path, context, has_command=bool(command)) as socket_path:
+            code = trio.run(_serve_api_socket, CONTEXT_SCHEME + context, socket_path, command, greeting)
     except DialError as error:
         fail(SwarmError(ErrorCode.PRECONDITION, str(error)))
     except KeyboardInterrupt:
@@ -66,12 +66,12 @@ def _choose_socket_path(path: str | None, context: str, *, has_command: bool) ->
     """Yield the path at which to create the Docker API socket. If a command is being run, it gets a unique path, so
     that several commands can run at once.
     """
-    usual = os.path.join(get_contexts_path(), context, SOCKET_NAME)
-    if path is None and (has_command or len(os.fsencode(usual)) > SOCKET_PATH_BYTES_MAX):
-        with TemporaryDirectory(prefix="swarm-") as own:  # Also accessible only to its owner.
-            yield os.path.join(own, SOCKET_NAME)
+    default_path = os.path.join(get_contexts_path(), context, SOCKET_NAME)
+    if path is None and (has_command or len(os.fsencode(default_path)) > SOCKET_PATH_BYTES_MAX):
+        with TemporaryDirectory(prefix="swarm-") as directory:  # Also accessible only to its owner.
+            yield os.path.join(directory, SOCKET_NAME)
     else:
-        yield path or usual
+        yield path or default_path
 
 
 async def _serve_api_socket(cluster: str, path: str, command: Sequence[str], greeting: str) -> int:

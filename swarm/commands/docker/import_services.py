@@ -66,12 +66,14 @@ def import_docker(
     """
     old = SourceSwarm(host or _find_source_engine(context.socket))
     with exit_on_error():
-        found = convert_services(old.read())
-    known = {each.spec.name if isinstance(each, ImportableService) else each.name: each for each in found}
-    unknown = [name for name in names if name not in known]
+        services = convert_services(old.read())
+    by_name = {
+        service.spec.name if isinstance(service, ImportableService) else service.name: service for service in services
+    }
+    unknown = [name for name in names if name not in by_name]
     if unknown:
         fail(SwarmError(ErrorCode.NOT_FOUND, f"there is no service {unknown[0]} in the source Docker Swarm"))
-    steps = [*_Importer(context, old, plan_only, move_services).run([known[name] for name in names or known])]
+    steps = [*_Importer(context, old, plan_only, move_services).run([by_name[name] for name in names or by_name])]
     rows = [(step.kind, step.name, step.result, step.text) for step in steps]
     context.show(
         steps, [step.name for step in steps], lambda: output.print_table(("KIND", "NAME", "RESULT", "NOTE"), rows)
@@ -105,19 +107,20 @@ class _Importer:
         """Import each service after its networks, configs and secrets. Stateful services are imported first, because
         other services depend on them.
         """
-        for each in sorted(
-            services, key=lambda it: isinstance(it, UnimportableService) or not describe_held_resources(it)
+        for service in sorted(
+            services,
+            key=lambda service: isinstance(service, UnimportableService) or not describe_held_resources(service),
         ):
-            if isinstance(each, UnimportableService):
-                yield ImportResult("service", each.name, "refused", each.why)
+            if isinstance(service, UnimportableService):
+                yield ImportResult("service", service.name, "refused", service.why)
                 continue
-            for new in each.networks:
+            for new in service.networks:
                 yield from self._create_object("network", new.name, CreateNetwork.from_spec(new))
-            for config in each.configs:
+            for config in service.configs:
                 yield from self._create_object(
                     "config", config.name, CreateFile(FileKind.CONFIG, config.name, config.data or b"", config.labels)
                 )
-            missing = [name for name in each.secrets if name.casefold() not in self._existing["secret"]]
+            missing = [name for name in service.secrets if name.casefold() not in self._existing["secret"]]
             for name in missing:
                 if self._is_first_occurrence("secret", name):
                     hint = (
@@ -125,11 +128,11 @@ class _Importer:
                         "this command"
                     )
                     yield ImportResult("secret", name, "missing", hint)
-            name = each.spec.name
+            name = service.spec.name
             if missing:
                 yield ImportResult("service", name, "missing", f"the service needs secret {', '.join(missing)}")
             else:
-                yield from self._import_service(each)
+                yield from self._import_service(service)
 
     def _import_service(self, service: ImportableService) -> Iterator[ImportResult]:
         name = service.spec.name
@@ -169,7 +172,7 @@ class _Importer:
         if self._plan_only:
             first = f"the service is stopped in Docker Swarm first, since it {held_resources}" if held_resources else ""
             return ImportResult("service", name, "to move", "; ".join(filter(None, (first, import_note))))
-        left = ""
+        recovery_hint = ""
         """The text to show if the next step fails. It describes the state that the service is left in, and the command
         that fixes it.
         """
@@ -184,7 +187,7 @@ class _Importer:
             failure_reason = self._start_service(CreateService(spec))
             if failure_reason:
                 if start_there is not None:
-                    left = (
+                    recovery_hint = (
                         f"the service is not running anywhere: run `docker service rollback {name}` to start it in "
                         "Docker Swarm"
                     )
@@ -193,13 +196,13 @@ class _Importer:
                     "service", name, "refused", f"{failure_reason}; the service runs in Docker Swarm, as before"
                 )
             if start_there is None:
-                left = (
+                recovery_hint = (
                     f"the service is running in both clusters: run `{format_stop_command(spec)}` to stop it in "
                     "Docker Swarm"
                 )
                 self._stop_in_source(service)
         except SwarmError as error:
-            return ImportResult("service", name, "refused", "; ".join(filter(None, (error.text, left))))
+            return ImportResult("service", name, "refused", "; ".join(filter(None, (error.text, recovery_hint))))
         done = f"`docker service rm {name}` removes the stopped service from Docker Swarm"
         return ImportResult("service", name, "moved", "; ".join(filter(None, (import_note, done))))
 

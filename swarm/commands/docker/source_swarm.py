@@ -41,7 +41,7 @@ class SourceSwarm:
         stopped, same = {"mode": {"Replicated": {"Replicas": 0}}}, {"mode": spec["Mode"]}
         if "Replicated" not in spec["Mode"]:
             nowhere = {**placement, "Constraints": [*(placement.get("Constraints") or ()), UNSATISFIABLE_CONSTRAINT]}
-            stopped, same = ({"task_template": {"Placement": each}} for each in (nowhere, placement))
+            stopped, same = ({"task_template": {"Placement": value}} for value in (nowhere, placement))
         self._update_service(id, stopped)
         try:
             self._wait_until_stopped(id, grace_s + STOP_MARGIN_S)

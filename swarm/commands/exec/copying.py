@@ -51,25 +51,25 @@ def parse_copy_path(text: str, default_path: str = "") -> CopyPath:
 
     `default_path` is the path to use for a bare `NAME:`.
     """
-    who, colon, path = text.partition(":")
-    if not colon or text.startswith(("/", ".")) or not who:
+    name_or_id, colon, path = text.partition(":")
+    if not colon or text.startswith(("/", ".")) or not name_or_id:
         return CopyPath("", text)
-    return CopyPath(who, path or default_path)
+    return CopyPath(name_or_id, path or default_path)
 
 
 def copy_files(context: Context, source: str, target: str, *, preserve_ownership: bool) -> None:
     """Copy `source` to `target`, or exit with an error."""
     # A bare `NAME:` as the target means the working directory, because a plain process's root is the node's root.
-    there, here = parse_copy_path(source), parse_copy_path(target, ".")
-    if bool(there.who) is bool(here.who):
+    source_path, target_path = parse_copy_path(source), parse_copy_path(target, ".")
+    if bool(source_path.who) is bool(target_path.who):
         exit_with_usage_error("one path must be in a task, as NAME:PATH, and the other on this machine")
-    if there.who and not there.path:
+    if source_path.who and not source_path.path:
         exit_with_usage_error(f"{source} is missing a path: write {source}PATH, as in {source}/tmp/report.txt")
     try:
-        if there.who:
-            _copy_from_task(context, there, here.path)
+        if source_path.who:
+            _copy_from_task(context, source_path, target_path.path)
         else:
-            _copy_to_task(context, there, here, preserve_ownership)
+            _copy_to_task(context, source_path, target_path, preserve_ownership)
     except SwarmError as error:
         fail(error)
     except OSError as error:
@@ -135,17 +135,17 @@ renamed = tar_archives.rename_member_root  # Kept as an alias, because this name
 
 # --- into a task ----------------------------------------------------------------------------------------------------
 def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, preserve_ownership: bool) -> None:
-    found = _stat_in_task(context, target.who, target.path)
+    existing = _stat_in_task(context, target.who, target.path)
     directory, name = target.path, basename(normpath(os.path.abspath(source.path)))
     if source.path != STDIO_ARCHIVE_PATH:
         os.lstat(source.path)  # Fail on a missing source before anything is sent.
-    if found is None or not found.is_directory:
+    if existing is None or not existing.is_directory:
         if source.path == STDIO_ARCHIVE_PATH or target.path.endswith("/"):
             exit_with_error(f"there is no directory {target.path} in {target.who}")
-        if found is not None and os.path.isdir(source.path):
+        if existing is not None and os.path.isdir(source.path):
             exit_with_error(f"{target.path} in {target.who} is a file, but {source.path} is a directory")
         directory, name = dirname(normpath(target.path)) or ".", basename(normpath(target.path))
-        if found is None and _stat_in_task(context, target.who, directory) is None:
+        if existing is None and _stat_in_task(context, target.who, directory) is None:
             exit_with_error(f"there is no directory {directory} in {target.who}")
     elif source.is_directory_contents:
         name = "."

@@ -56,10 +56,10 @@ def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
 
 def resolve_variables(entries: Iterable[str]) -> tuple[str, ...]:
     """Resolve `--env` values. As in Docker, a bare name takes its value from this environment, or is omitted if unset."""
-    known = ((text, os.environ.get(text)) for text in entries if "=" not in text)
+    inherited = ((text, os.environ.get(text)) for text in entries if "=" not in text)
     return (
         *(text for text in entries if "=" in text),
-        *(f"{name}={value}" for name, value in known if value is not None),
+        *(f"{name}={value}" for name, value in inherited if value is not None),
     )
 
 
@@ -67,8 +67,8 @@ def get_terminal_size() -> tuple[int, int]:
     """Return the rows and columns of this command's terminal, or zeros if there is none."""
     for descriptor in (STDIN, STDOUT, STDERR):
         with suppress(OSError):
-            found = os.get_terminal_size(descriptor)
-            return found.lines, found.columns
+            size = os.get_terminal_size(descriptor)
+            return size.lines, size.columns
     return 0, 0
 
 
@@ -181,18 +181,18 @@ def _capture_signals() -> Iterator[int]:
     """Capture signals, and yield a file descriptor from which their numbers can be read. While the context is active,
     the signals have no other effect.
     """
-    ours, theirs = os.pipe()
-    os.set_blocking(theirs, False)
+    read_fd, write_fd = os.pipe()
+    os.set_blocking(write_fd, False)
     before = {number: signal.signal(number, lambda *_: None) for number in (*FORWARDED_SIGNALS, signal.SIGWINCH)}
-    woken = signal.set_wakeup_fd(theirs, warn_on_full_buffer=False)
+    woken = signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
     try:
-        yield ours
+        yield read_fd
     finally:
         signal.set_wakeup_fd(woken)
         for number, handler in before.items():
             signal.signal(number, handler)
-        os.close(ours)
-        os.close(theirs)
+        os.close(read_fd)
+        os.close(write_fd)
 
 
 @contextmanager

@@ -53,11 +53,11 @@ IMAGE_LISTING = Listing[ImageView](
 def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: WaitOptions) -> None:
     """Offer local images to the cluster, and wait until the nodes have them."""
     offered = {offer_image(context, image, print_note=False).digest: image for image in images}
-    wanted = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
+    target_nodes = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
     context.show([*offered], offered)
     output.flush_stdout()
     if not wait.detach:
-        _wait_for_distribution(context, offered, wanted, wait.start_timer())
+        _wait_for_distribution(context, offered, target_nodes, wait.start_timer())
 
 
 def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str]) -> None:
@@ -105,9 +105,9 @@ def _wait_for_distribution(
     """Wait until all target nodes have the images. If a node fails to fetch an image, print the reason and exit."""
     display = ProgressDisplay(wait.quiet)
     while True:
-        found = {view.digest: view for view in context.ask(ListImages()) if view.digest in images}
+        views = {view.digest: view for view in context.ask(ListImages()) if view.digest in images}
         missing = {
-            digest: [*set(names) - set(_get_image_nodes(found, digest))] for digest, names in target_nodes.items()
+            digest: [*set(names) - set(_get_image_nodes(views, digest))] for digest, names in target_nodes.items()
         }
         texts = [
             f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.format_count(len(names), 'node')}"
@@ -117,12 +117,12 @@ def _wait_for_distribution(
         if not any(missing.values()):
             display.end()
             return
-        troubles = [text for digest in missing for text in (found[digest].trouble if digest in found else ())]
+        troubles = [text for digest in missing for text in (views[digest].trouble if digest in views else ())]
         if troubles or wait.get_remaining_s() == 0:
             display.end()
             for text in troubles:
                 output.note(f"error: {text}")
-            names = ", ".join(sorted({name for each in missing.values() for name in each}))
+            names = ", ".join(sorted({name for nodes in missing.values() for name in nodes}))
             exit_with_error(
                 f"some images are still missing on {names}", ExitCode.FAILED if troubles else ExitCode.NOT_CONVERGED
             )
@@ -135,9 +135,9 @@ def _get_image_nodes(views: dict[str, ImageView], digest: str) -> Iterable[str]:
 
 def remove(context: Context, images: Sequence[str]) -> None:
     """Delete images that no service needs, atomically: either all of the given images or none."""
-    gone = context.ask(RemoveImages(tuple(images)))
-    digests = [one.digest for one in gone]
-    context.show(gone, digests, lambda: output.print_lines(f"{one.name}@{one.digest}" for one in gone))
+    removed = context.ask(RemoveImages(tuple(images)))
+    digests = [image.digest for image in removed]
+    context.show(removed, digests, lambda: output.print_lines(f"{image.name}@{image.digest}" for image in removed))
 
 
 def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -> None:
@@ -147,20 +147,21 @@ def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -
     silent: tuple[str, ...] = ()
     if include_unmanaged:
         answer = context.ask(PruneAllImages(plan_only=dry_run))
-        found, silent = answer.images, answer.silent
+        prunable, silent = answer.images, answer.silent
     else:
-        found = context.ask(PruneImages(plan_only=dry_run))
-    _show_prunable(context, found, dry_run=dry_run)
+        prunable = context.ask(PruneImages(plan_only=dry_run))
+    _show_prunable(context, prunable, dry_run=dry_run)
     if silent:
         exit_with_error(f"no response from {', '.join(silent)}: cannot determine which images to prune there")
 
 
 def _show_prunable(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:
     if context.json or context.quiet:
-        context.show(images, (one.digest for one in images), lambda: None)
+        context.show(images, (image.digest for image in images), lambda: None)
         return
     rows = [
-        (one.node, one.name, one.digest[:SHORT_DIGEST_LENGTH], output.format_size(one.size_bytes)) for one in images
+        (image.node, image.name, image.digest[:SHORT_DIGEST_LENGTH], output.format_size(image.size_bytes))
+        for image in images
     ]
     if not rows:
         output.print_lines(["nothing to prune: all images are needed"])

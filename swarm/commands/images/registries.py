@@ -73,14 +73,14 @@ def _parse_registry_host(registry: str) -> str:
 
 def _read_password(host: str, *, stdin: bool) -> str:
     if stdin:
-        found = sys.stdin.readline(SECRET_BYTES_MAX).strip()
+        password = sys.stdin.readline(SECRET_BYTES_MAX).strip()
     elif sys.stdin.isatty():
-        found = getpass("Password: ")
+        password = getpass("Password: ")
     else:
         exit_with_usage_error("without a terminal, provide the password with --password-stdin or --refresh-command")
-    if not found:
+    if not password:
         exit_with_usage_error(f"the password for {host} is empty")
-    return found
+    return password
 
 
 def _verify_credentials(host: str, username: str, password: str) -> None:
@@ -124,10 +124,10 @@ def list_logins(context: Context, now: float) -> None:
             f"{output.format_age(now, view.updated_at)} ago",
         )
 
-    shown = Listing[FileView](
+    login_listing = Listing[FileView](
         ("REGISTRY", "USER", "RENEWED"),
         partial(map, build_row),
         lambda view: view.labels[REGISTRY_HOST_LABEL],
         {"name": lambda view: [view.labels[REGISTRY_HOST_LABEL]]},
     )
-    listing.show_list(context, views, shown)
+    listing.show_list(context, views, login_listing)

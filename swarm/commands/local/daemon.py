@@ -173,13 +173,13 @@ def _start_detached(options: StartOptions, secret: str | None) -> None:
     assert child.stdin is not None, "the daemon's stdin must be a pipe"
     with child.stdin as pipe:
         pipe.write((secret or "").encode() + b"\n")
-    with os.fdopen(reader) as news:
-        _relay_startup_status(news, child, directory / LOG_NAME)
+    with os.fdopen(reader) as status_pipe:
+        _relay_startup_status(status_pipe, child, directory / LOG_NAME)
 
 
 def _build_daemon_arguments(arguments: list[str]) -> list[str]:
     """Return the arguments without `--detach` and `--token`, and with relative paths made absolute."""
-    kept: list[str] = []
+    result: list[str] = []
     rest = iter(arguments)
     for argument in rest:
         if argument in ("--detach", "-d") or argument.startswith("--token="):
@@ -187,16 +187,16 @@ def _build_daemon_arguments(arguments: list[str]) -> list[str]:
         if argument == "--token":
             next(rest, None)
         elif argument == "--external-ca":
-            kept += [argument, make_cacert_absolute(next(rest, ""), make_path_absolute)]
+            result += [argument, make_cacert_absolute(next(rest, ""), make_path_absolute)]
         elif argument.startswith("--external-ca="):
-            kept.append(f"--external-ca={make_cacert_absolute(argument.partition('=')[2], make_path_absolute)}")
+            result.append(f"--external-ca={make_cacert_absolute(argument.partition('=')[2], make_path_absolute)}")
         elif argument in PATH_FLAGS:
-            kept += [argument, make_path_absolute(next(rest, ""))]
+            result += [argument, make_path_absolute(next(rest, ""))]
         elif (flag := argument.partition("=")[0]) in PATH_FLAGS:
-            kept.append(f"{flag}={make_path_absolute(argument.partition('=')[2])}")
+            result.append(f"{flag}={make_path_absolute(argument.partition('=')[2])}")
         else:
-            kept.append(argument)
-    return kept
+            result.append(argument)
+    return result
 
 
 def _relay_startup_status(lines: Iterable[str], child: subprocess.Popen[bytes], log: Path) -> None:

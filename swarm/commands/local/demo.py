@@ -128,12 +128,12 @@ class Demo:
 
     def wait_until(self, description: str, condition: Callable[[], bool]) -> float:
         """Wait until `condition` returns True, and return the elapsed seconds."""
-        began = monotonic_seconds()
+        started_at = monotonic_seconds()
         while not condition():
-            if monotonic_seconds() - began > STEP_TIMEOUT_S:
+            if monotonic_seconds() - started_at > STEP_TIMEOUT_S:
                 raise DemoFailed(f"timed out after {STEP_TIMEOUT_S:g} s waiting until {description}")
             sleep_blocking(0.1)
-        return monotonic_seconds() - began
+        return monotonic_seconds() - started_at
 
 
 def _insert_socket_option(arguments: list[str], socket_option: list[str]) -> list[str]:
@@ -248,10 +248,10 @@ def simulate_worker_loss(demo: Demo, port_prefix: int) -> None:
     """Kill a worker to simulate a power failure, and check that its tasks are restarted on other nodes."""
     lost = WORKERS[0]
     print_heading(f"{lost} loses power: its daemon and its tasks are killed")
-    began = monotonic_seconds()
+    started_at = monotonic_seconds()
     demo.kill_machine(lost)
     demo.wait_until("all replicas run elsewhere", lambda: len(_list_tasks_elsewhere(demo, lost)) == REPLICAS)
-    print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - began:.2f} s")
+    print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - started_at:.2f} s")
     demo.run_swarm("svc", "ps", "web", "--running", node=demo.pick_manager())
     fetch_replica_pages(demo, port_prefix, REPLICAS)
     print_heading(f"{lost} does not come back: removing the node and its tasks")
@@ -272,10 +272,10 @@ def simulate_leader_loss(demo: Demo) -> None:
     before = {view["task"]["id"] for view in demo.list_running_tasks()}
     pid = demo.get_status(leader)["pid"]
     demo.down.add(leader)
-    began = monotonic_seconds()
+    started_at = monotonic_seconds()
     os.kill(pid, signal.SIGKILL)
     demo.run_swarm("node", "update", WORKERS[1], "--label-add", "after=failover", node=demo.pick_manager())
-    print(f"the next write was accepted after {monotonic_seconds() - began:.2f} s")
+    print(f"the next write was accepted after {monotonic_seconds() - started_at:.2f} s")
     if {view["task"]["id"] for view in demo.list_running_tasks()} != before:
         raise DemoFailed("tasks were moved when the leader was killed")
     print_heading(f"{leader} is restarted: it catches up and rejoins as a follower")
@@ -313,7 +313,7 @@ def stop_all_nodes(demo: Demo) -> None:
     for name in (*WORKERS, *reversed(MANAGERS)):
         if name not in demo.down and name in demo.addresses:
             demo.run_swarm("stop", node=name)
-    leftover_processes = {pid: what for pid, what in demo.seen.items() if _get_session_id(pid)}
+    leftover_processes = {pid: description for pid, description in demo.seen.items() if _get_session_id(pid)}
     if leftover_processes:
         raise DemoFailed(f"processes are still running: {leftover_processes}")
     print("no process is left")

@@ -25,16 +25,16 @@ def find_literal_secrets(arguments: Sequence[str]) -> list[str]:
     """Return the secrets passed literally after their flags, rather than as `-` or `@FILE`. Arguments after `--` are
     ignored.
     """
-    found: list[str] = []
+    secrets: list[str] = []
     expected = False
     for argument in arguments:
         if argument == "--":
             break
         flag, is_joined, value = argument.partition("=")
         if expected or (is_joined and flag in SECRET_FLAGS):
-            found.append(argument if expected else value)
+            secrets.append(argument if expected else value)
         expected = not expected and argument in SECRET_FLAGS
-    return [secret for secret in found if secret not in ("", "-") and not secret.startswith("@")]
+    return [secret for secret in secrets if secret not in ("", "-") and not secret.startswith("@")]
 
 
 def hide_secrets() -> None:
@@ -56,8 +56,8 @@ def hide_secrets() -> None:
 def is_in_process_list(secret: str) -> bool:
     """Return True if the secret is still visible in this process's arguments."""
     try:
-        with open("/proc/self/cmdline", "rb") as shown:
-            return os.fsencode(secret) in shown.read()
+        with open("/proc/self/cmdline", "rb") as cmdline:
+            return os.fsencode(secret) in cmdline.read()
     except OSError:
         return True
 
@@ -72,9 +72,9 @@ def _overwrite_process_memory(entries: Set[bytes]) -> None:
     try:
         for first, last in _STAT_ADDRESS_FIELDS:
             start, end = int(fields[first]), int(fields[last])
-            shown = os.pread(memory, end - start, start).split(b"\0")
-            masked = [_mask_entry(entry) if entry in entries else entry for entry in shown]
-            if masked != shown:
+            current = os.pread(memory, end - start, start).split(b"\0")
+            masked = [_mask_entry(entry) if entry in entries else entry for entry in current]
+            if masked != current:
                 os.pwrite(memory, b"\0".join(masked), start)
     finally:
         os.close(memory)

@@ -47,14 +47,15 @@ def show_log(directory: Path, tail: int | None, text: str, as_json: bool) -> Non
     """Print the last entries, or those that contain `text`."""
     start, entries = read_log(directory)
     entries = [entry for entry in entries if entry.index > start.version]
-    found = [one for one in _describe_entries(start, entries) if any(text in change for change in one.changes)]
-    for one in found[-tail:] if tail else found:
+    matching = [entry for entry in _describe_entries(start, entries) if any(text in change for change in entry.changes)]
+    for entry in matching[-tail:] if tail else matching:
         if as_json:
-            output.write(output.format_json_line(one))
+            output.write(output.format_json_line(entry))
             continue
-        for change in one.changes:
+        for change in entry.changes:
             output.write(
-                output.sanitize(f"{one.index}  {output.format_time(one.at) if one.at else '-':23}  {change}") + "\n"
+                output.sanitize(f"{entry.index}  {output.format_time(entry.at) if entry.at else '-':23}  {change}")
+                + "\n"
             )
 
 
@@ -89,11 +90,11 @@ async def _load_log(directory: Path) -> tuple[Store, Sequence[Entry]]:
 
 
 def _describe_entries(store: Store, entries: Sequence[Entry]) -> Iterator[LoggedEntry]:
-    at = NEVER
+    timestamp = NEVER
     for entry in entries:
         if entry.kind is not EntryKind.NORMAL:
             word = "the managers changed" if entry.kind is EntryKind.MEMBERSHIP else f"term {entry.term}: a new leader"
-            yield LoggedEntry(entry.index, entry.term, at, (word,))
+            yield LoggedEntry(entry.index, entry.term, timestamp, (word,))
             continue
         groups = decode_transactions(entry.data[ENTRY_ID_BYTES:])
         results, events = store.apply(groups, Version(entry.index))
@@ -101,9 +102,14 @@ def _describe_entries(store: Store, entries: Sequence[Entry]) -> Iterator[Logged
             change for group, refusal in zip(groups, results, strict=True) if refusal is None for change in group
         ]
         records = [change.record for change in applied if isinstance(change, AppendAudit)]
-        at = max([at, *(_get_change_time(event.object) for event in events), *(record.at for record in records)])
-        if changes := (*describe_log_entry(store, events, at), *(f"audit: {format_record(one)}" for one in records)):
-            yield LoggedEntry(entry.index, entry.term, at, changes)
+        timestamp = max(
+            [timestamp, *(_get_change_time(event.object) for event in events), *(record.at for record in records)]
+        )
+        if changes := (
+            *describe_log_entry(store, events, timestamp),
+            *(f"audit: {format_record(record)}" for record in records),
+        ):
+            yield LoggedEntry(entry.index, entry.term, timestamp, changes)
 
 
 def _get_change_time(object: object) -> Instant:

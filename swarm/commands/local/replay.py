@@ -58,21 +58,21 @@ def show_replay(
         )
         exit_with_error(text, hint="use a later backup, or omit the backup to replay from the start of the log")
     decisions = [
-        each
-        for each in _replay_entries(start, entries)
-        if (since is None or each.at >= since)
-        and (until is None or each.at <= until)
-        and (query.text in f"{each.task} {each.then} {each.today}")
+        decision
+        for decision in _replay_entries(start, entries)
+        if (since is None or decision.at >= since)
+        and (until is None or decision.at <= until)
+        and (query.text in f"{decision.task} {decision.then} {decision.today}")
     ]
-    differing = sum(not each.is_same for each in decisions)
-    shown = [each for each in decisions if not (query.differences and each.is_same)]
+    differing = sum(not decision.is_same for decision in decisions)
+    selected = [decision for decision in decisions if not (query.differences and decision.is_same)]
     if as_json:
-        output.print_json(shown)
+        output.print_json(selected)
         return
-    for each in shown:
-        output.write(output.sanitize(f"{output.format_time(each.at):23}  {each.task} {each.then}") + "\n")
-        if not each.is_same:
-            output.write(output.sanitize(f"{'':23}  {'':{len(each.task)}} today: {each.today}") + "\n")
+    for decision in selected:
+        output.write(output.sanitize(f"{output.format_time(decision.at):23}  {decision.task} {decision.then}") + "\n")
+        if not decision.is_same:
+            output.write(output.sanitize(f"{'':23}  {'':{len(decision.task)}} today: {decision.today}") + "\n")
     output.note(
         f"{output.format_count(len(decisions), 'decision')}; this version would make {differing or 'none'} of them "
         "differently"

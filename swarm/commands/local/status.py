@@ -58,9 +58,9 @@ def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str
         "Tasks running",
         "unknown; tasks that were running continue to run" if view.is_locked else str(view.tasks_running),
     )
-    left = output.format_age(view.certificate_expires_at, now) if view.certificate_expires_at > now else ""
+    remaining = output.format_age(view.certificate_expires_at, now) if view.certificate_expires_at > now else ""
     if view.node_id and not view.is_locked:  # A node on standby has no certificate yet.
-        yield "Certificate", f"valid for {left}" if left else "expired"
+        yield "Certificate", f"valid for {remaining}" if remaining else "expired"
     yield "State directory", view.state_dir
     yield "Process", str(view.pid)
     yield "Version", view.version

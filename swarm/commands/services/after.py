@@ -15,7 +15,12 @@ TASK_COUNT_DIGITS_MAX = 18
 def apply_after_flags(flags: Flags, current_dependencies: Sequence[Dependency]) -> tuple[Dependency, ...]:
     """Return the stored dependencies with the flags' additions, replacements and removals applied."""
     return apply_list_flags(
-        flags, "after", current_dependencies, parse_dependency, lambda one: one.service.casefold(), _get_service_name
+        flags,
+        "after",
+        current_dependencies,
+        parse_dependency,
+        lambda dependency: dependency.service.casefold(),
+        _get_service_name,
     )
 
 
@@ -27,8 +32,8 @@ def parse_dependency(text: str) -> Dependency:
     """Parse a dependency of the form `NAME[=started|healthy|healthy:N|completed]`."""
     name, equals, rest = text.partition("=")
     word, colon, number = rest.partition(":")
-    known = {str(condition): condition for condition in StartCondition}
-    condition = known.get(word.strip().lower() if equals else str(StartCondition.STARTED))
+    conditions = {str(condition): condition for condition in StartCondition}
+    condition = conditions.get(word.strip().lower() if equals else str(StartCondition.STARTED))
     if not name or condition is None or (colon and condition is not StartCondition.HEALTHY):
         raise ValueError(
             f"--after {truncate_input(text)}: expected NAME or NAME=CONDITION, where CONDITION is started, "

@@ -31,11 +31,11 @@ def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
     output.flush_stdout()
     if wait.detach:
         return
-    found = _wait_for_run(context, started.service, number, wait.start_timer())
-    if found.state is not RunState.COMPLETED:
-        why = found.note or str(found.state)
+    run = _wait_for_run(context, started.service, number, wait.start_timer())
+    if run.state is not RunState.COMPLETED:
+        outcome = run.note or str(run.state)
         exit_with_error(
-            f"run {number} of {name} {why}",
+            f"run {number} of {name} {outcome}",
             ExitCode.FAILED,
             f"run `swarm svc logs {name} --run {number}` to see the output",
         )
@@ -53,8 +53,8 @@ def _wait_for_run(context: Context, service: Service, run_number: int, wait: Wai
         try:
             for seen in context.stream(FollowEvents(after_index=service.version), timeout_s=wait.get_remaining_s()):
                 has_news |= any(event.subject == EventSubject.JOB and event.id == service.id for event in seen.events)
-                if has_news and (found := _find_finished_run(context, service, run_number)) is not None:
-                    return found
+                if has_news and (run := _find_finished_run(context, service, run_number)) is not None:
+                    return run
                 has_news = False
         except SwarmError as error:
             if error.code is ErrorCode.TIMEOUT and wait.get_remaining_s() == 0.0:
@@ -85,8 +85,8 @@ def list_runs(context: Context, name_or_id: str) -> None:
             f"service {name} is not a job: it runs continuously",
             hint=f"run `swarm svc ps {name}` to list the service's tasks",
         )
-    found = service.runs[::-1]
-    context.show(found, [str(run.number) for run in found if run.number], lambda: _print_runs(context, found))
+    runs = service.runs[::-1]
+    context.show(runs, [str(run.number) for run in runs if run.number], lambda: _print_runs(context, runs))
 
 
 def _print_runs(context: Context, runs: tuple[JobRun, ...]) -> None:
@@ -113,8 +113,8 @@ def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[
     still exists.
     """
     views = context.ask(ListTasks(service=name_or_id, all=True))
-    found = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
-    return found or exit_with_error(
+    task_ids = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
+    return task_ids or exit_with_error(
         f"no tasks remain from run {run_number} of {name_or_id}",
         hint=f"use `swarm svc runs {name_or_id}` to list the recent runs",
     )

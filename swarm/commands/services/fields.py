@@ -100,7 +100,7 @@ def _build_container_fields(runtime: ContainerSpec, networks: str) -> Iterable[t
     yield "Search domains", ", ".join(runtime.dns_search)
     yield "Resolver options", ", ".join(runtime.dns_options)
     yield "Groups", ", ".join(runtime.groups)
-    yield "Capabilities", ", ".join([*(f"+{it}" for it in runtime.cap_add), *(f"-{it}" for it in runtime.cap_drop)])
+    yield "Capabilities", ", ".join([*(f"+{cap}" for cap in runtime.cap_add), *(f"-{cap}" for cap in runtime.cap_drop)])
     yield "Security", ", ".join(option[:SECURITY_OPTION_CHARS_MAX] for option in runtime.security_opt)
     yield "Devices", ", ".join(runtime.devices)
     yield "Sysctls", ", ".join(format_labels(runtime.sysctls))

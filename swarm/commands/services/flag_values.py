@@ -72,8 +72,8 @@ def apply_list_flags(
     """
     flag = format_flag_name(key)
     matches = matches_removal or (lambda text, item: parse_name(text) == get_name(item))
-    gone: Sequence[str] = flags.get(f"{key}_rm", ())
-    for text in gone:
+    removals: Sequence[str] = flags.get(f"{key}_rm", ())
+    for text in removals:
         if not any(matches(text, item) for item in current_entries):
             raise ValueError(f"{flag}-rm {text}: there is no such entry")
     typed: dict[str, T] = {}
@@ -81,13 +81,13 @@ def apply_list_flags(
         item = parse_entry(text)
         if typed.setdefault(get_name(item), item) != item:
             raise ValueError(f"{flag} {text}: {get_name(item)} is given twice, with different values")
-    kept = {get_name(item): item for item in current_entries if not any(matches(text, item) for text in gone)}
-    return tuple({**kept, **typed}.values())
+    remaining = {get_name(item): item for item in current_entries if not any(matches(text, item) for text in removals)}
+    return tuple({**remaining, **typed}.values())
 
 
 def apply_mapping_flags(flags: Flags, key: str, current_mapping: Labels) -> Labels:
-    one = partial(parse.parse_key_value, label=format_flag_name(key))
-    return dict(apply_list_flags(flags, key, tuple(current_mapping.items()), one, lambda pair: pair[0]))
+    parse_entry = partial(parse.parse_key_value, label=format_flag_name(key))
+    return dict(apply_list_flags(flags, key, tuple(current_mapping.items()), parse_entry, lambda pair: pair[0]))
 
 
 def apply_named_text_flags(flags: Flags, key: str, current_entries: Sequence[str], separator: str) -> tuple[str, ...]:

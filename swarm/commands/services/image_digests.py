@@ -40,10 +40,10 @@ def add_registry_credentials(spec: ServiceSpec) -> ServiceSpec:
     from swarm.executors.docker.image_pulls import encode_local_credentials  # Slow: loads the Docker client.
 
     try:
-        found = encode_local_credentials(runtime.image) or runtime.registry_auth
+        credentials = encode_local_credentials(runtime.image) or runtime.registry_auth
     except ExecutorError as error:
         exit_with_error(str(error))
-    return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, registry_auth=found)))
+    return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, registry_auth=credentials)))
 
 
 class ImageFrom(StrEnum):
@@ -67,10 +67,10 @@ def resolve_image(
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
     if source == ImageFrom.REGISTRY:
         return pin_registry_digest(spec, unresponsive_registries, context)
-    here = pin_local_image(
+    pinned = pin_local_image(
         context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
     )
-    return here or pin_registry_digest(spec, unresponsive_registries, context)
+    return pinned or pin_registry_digest(spec, unresponsive_registries, context)
 
 
 def pin_local_image(

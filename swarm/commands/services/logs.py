@@ -116,9 +116,11 @@ class TimestampFormatter:
 
     def format_next(self, line: TaskLogLine) -> str:
         """Return the timestamp for the next line in `line`."""
-        at = max(round(line.at * 1e6), self._last.get(line.task_id, 0) + 1)
-        self._last[line.task_id] = at
-        return datetime.fromtimestamp(at // 1_000_000, UTC).strftime(f"%Y-%m-%d %H:%M:%S.{at % 1_000_000:06} UTC ")
+        micros = max(round(line.at * 1e6), self._last.get(line.task_id, 0) + 1)
+        self._last[line.task_id] = micros
+        return datetime.fromtimestamp(micros // 1_000_000, UTC).strftime(
+            f"%Y-%m-%d %H:%M:%S.{micros % 1_000_000:06} UTC "
+        )
 
 
 def format_log_item(item: LogItem, query: LogsQuery, timestamps: TimestampFormatter) -> bytes:
@@ -138,12 +140,12 @@ def format_log_item(item: LogItem, query: LogsQuery, timestamps: TimestampFormat
 def escape_for_terminal(data: bytes) -> bytes:
     """Escape everything in `data` that could control a terminal, except colors."""
     text = data.decode(errors="backslashreplace").replace("\r\n", "\n")
-    shown = _CONTROL_CHARACTER_PATTERN.sub(
-        lambda found: found[0] if found[0][1:] else found[0].encode("unicode_escape").decode(), text
+    escaped = _CONTROL_CHARACTER_PATTERN.sub(
+        lambda match: match[0] if match[0][1:] else match[0].encode("unicode_escape").decode(), text
     )
-    if "\x1b[" in shown:
-        shown = "\n".join(f"{line}\x1b[0m" if "\x1b[" in line else line for line in shown.split("\n"))
-    return shown.encode()
+    if "\x1b[" in escaped:
+        escaped = "\n".join(f"{line}\x1b[0m" if "\x1b[" in line else line for line in escaped.split("\n"))
+    return escaped.encode()
 
 
 def format_json_lines(item: LogItem) -> Iterator[str]:
@@ -182,7 +184,7 @@ def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] 
     Raises `SwarmError` on a permanent failure, or on any failure before the stream has first succeeded. `idle` is
     called about once a second while no item arrives.
     """
-    shown = ShownLogLines(has_tail=request.tail is not None)
+    seen = ShownLogLines(has_tail=request.tail is not None)
     attempts, was_stable = 0, False
     while True:
         opened = monotonic_seconds()
@@ -192,7 +194,7 @@ def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] 
                 line = item.line
                 if line is None or not request.follow:
                     yield item
-                elif (new := shown.filter_unseen(line)) is not None:
+                elif (new := seen.filter_unseen(line)) is not None:
                     yield item if new is line else evolve(item, line=new)
             return
         except SwarmError as error:
@@ -200,12 +202,12 @@ def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] 
                 monotonic_seconds() >= opened + STREAM_HEALTHY_AFTER_S
             ):  # A healthy stream may be silent for a long time.
                 attempts, was_stable = 0, True
-            goes_on = request.follow and (shown.lines or was_stable) and error.code in RETRYABLE_ERROR_CODES
+            goes_on = request.follow and (seen.lines or was_stable) and error.code in RETRYABLE_ERROR_CODES
             if not goes_on or attempts == RESUME_ATTEMPTS_MAX:
                 raise
             if not attempts:
                 output.note("note: the leader or this node's daemon was restarted; reconnecting")
         attempts += 1
         sleep_blocking(RETRY_DELAY_S)
-        if shown.lines:
-            request = evolve(request, since=shown.prepare_resume(), tail=None)
+        if seen.lines:
+            request = evolve(request, since=seen.prepare_resume(), tail=None)

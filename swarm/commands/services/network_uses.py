@@ -44,23 +44,27 @@ def apply_network_flags(task: TaskSpec, flags: Flags) -> TaskSpec:
     """Return the task spec with the network flags applied. If a flag is invalid, raise a `ValueError` that names the flag."""
     if not isinstance(task.runtime, ContainerSpec):
         return task
-    for text in (it for it in flags.get("network_add", ()) if _parse_network_mode(it) or _parse_shared_network(it)):
+    for text in (
+        value for value in flags.get("network_add", ()) if _parse_network_mode(value) or _parse_shared_network(value)
+    ):
         raise ValueError(
             f"--network-add {text}: this mode cannot be combined with other networks; write --network {text}"
         )
-    for text in (it for it in flags.get("network_rm", ()) if _parse_network_mode(it) or _parse_shared_network(it)):
+    for text in (
+        value for value in flags.get("network_rm", ()) if _parse_network_mode(value) or _parse_shared_network(value)
+    ):
         raise ValueError(
             f"--network-rm {text}: a network mode cannot be removed; use --network to set the networks that replace it"
         )
     stored, mode, shared = task.networks, task.runtime.network, task.runtime.isolation.network_of
     if "network" in flags:
-        named = dict.fromkeys(flags["network"])
-        own = next(filter(None, map(_parse_network_mode, named)), None)
-        shared = next(filter(None, map(_parse_shared_network, named)), "")
-        if (own or shared) and len(named) > 1:
-            raise ValueError(f"--network {shared or own} cannot be combined with another network")
-        stored, mode = (), own or NetworkMode.DEFAULT
-        flags = {**flags, "network": [] if own or shared else list(named)}
+        requested = dict.fromkeys(flags["network"])
+        new_mode = next(filter(None, map(_parse_network_mode, requested)), None)
+        shared = next(filter(None, map(_parse_shared_network, requested)), "")
+        if (new_mode or shared) and len(requested) > 1:
+            raise ValueError(f"--network {shared or new_mode} cannot be combined with another network")
+        stored, mode = (), new_mode or NetworkMode.DEFAULT
+        flags = {**flags, "network": [] if new_mode or shared else list(requested)}
     networks = apply_list_flags(
         flags, "network", stored, parse_network_attachment, lambda use: use.name.casefold(), str.casefold
     )

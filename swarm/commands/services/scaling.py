@@ -29,8 +29,10 @@ def build_scaling_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
 
 def format_scale_step(step: ScaleStep) -> str:
     """Format a scaling decision with its local time: `6 tasks: cpu 91 % of 70 % wanted, 5 tasks before, 14:03`."""
-    at, today = datetime.fromtimestamp(step.at).astimezone(), datetime.now().astimezone().date()
-    return f"{step.text}, {at:%H:%M}" if at.date() == today else f"{step.text}, {at:%Y-%m-%d %H:%M}"
+    timestamp, today = datetime.fromtimestamp(step.at).astimezone(), datetime.now().astimezone().date()
+    return (
+        f"{step.text}, {timestamp:%H:%M}" if timestamp.date() == today else f"{step.text}, {timestamp:%Y-%m-%d %H:%M}"
+    )
 
 
 def apply_scaling_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:

@@ -69,21 +69,21 @@ def _apply_secret_or_config_flags(
     current_references: Sequence[FileReference], kind: FileKind, runtime: RuntimeSpec, flags: Mapping[str, Any]
 ) -> tuple[FileReference, ...]:
     flag = f"--{kind.value}"
-    gone = {name.casefold() for name in flags.get(f"{kind.value}_rm", ())}
-    unknown = gone - {use.name.casefold() for use in current_references if use.kind is kind}
+    removals = {name.casefold() for name in flags.get(f"{kind.value}_rm", ())}
+    unknown = removals - {use.name.casefold() for use in current_references if use.kind is kind}
     if unknown:
         raise ValueError(f"{flag}-rm {min(unknown)}: the service does not use this {kind.value}")
-    kept = {
+    remaining = {
         (use.kind, use.get_relative_path(runtime)): use
         for use in current_references
-        if use.kind is not kind or use.name.casefold() not in gone
+        if use.kind is not kind or use.name.casefold() not in removals
     }
     typed: dict[tuple[FileKind, str], FileReference] = {}
     for text in (*flags.get(kind.value, ()), *flags.get(f"{kind.value}_add", ())):
         use = parse_file_reference(kind, text)
         if typed.setdefault((kind, use.get_relative_path(runtime)), use) != use:
             raise ValueError(f"{flag} {text}: {use.target or use.name} is given twice, with different values")
-    return tuple({**kept, **typed}.values())
+    return tuple({**remaining, **typed}.values())
 
 
 def format_file_references(task: TaskSpec, kind: FileKind) -> str:
@@ -92,11 +92,11 @@ def format_file_references(task: TaskSpec, kind: FileKind) -> str:
 
 
 def _format_file_reference(reference: FileReference, runtime: RuntimeSpec) -> str:
-    place = reference.target or reference.name
+    path = reference.target or reference.name
     if isinstance(runtime, ContainerSpec):
-        place = reference.container_path
+        path = reference.container_path
     elif isinstance(runtime, ProcessSpec):
-        place = f"{_DIRECTORY_VARIABLES[reference.kind]}/{place}"
-    ids = [f"{what} {id}" for what, id in (("uid", reference.uid), ("gid", reference.gid)) if id is not None]
+        path = f"{_DIRECTORY_VARIABLES[reference.kind]}/{path}"
+    ids = [f"{label} {id}" for label, id in (("uid", reference.uid), ("gid", reference.gid)) if id is not None]
     mode = [f"mode {reference.mode:04o}"] if reference.mode is not None else []
-    return ", ".join([f"{reference.name} (version {reference.number}) at {place}", *ids, *mode])
+    return ", ".join([f"{reference.name} (version {reference.number}) at {path}", *ids, *mode])

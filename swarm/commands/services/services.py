@@ -111,24 +111,24 @@ def update(
 
 def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
     """Set the replica counts of services. Each target has the form NAME=N. Nothing is changed if any target is invalid."""
-    wanted: dict[str, int] = {}
+    counts: dict[str, int] = {}
     for target in targets:
         name, _, number = target.partition("=")
         if not name or not number.isdigit():
             exit_with_usage_error(f"{target!r} is not NAME=N: write `swarm svc scale web=5`")
         service = context.ask(GetService(name)).service
-        if service.id in wanted:
+        if service.id in counts:
             exit_with_usage_error(f"{service.spec.name} is specified twice")
         with report_usage_errors():
             confirm_large_scale_up(context, service.spec, build_scaled_spec(service.spec, int(number)))
-        wanted[service.id] = int(number)
+        counts[service.id] = int(number)
     written = [
         update_service_spec(context, id, partial(build_scaled_spec, replicas=replicas), False)
-        for id, replicas in wanted.items()
+        for id, replicas in counts.items()
     ]
-    for one in written:
-        output.warn(one.warnings)
-    services = [one.service for one in written]
+    for result in written:
+        output.warn(result.warnings)
+    services = [result.service for result in written]
     context.show(services, [service.id for service in services])
     if not wait.detach:
         wait_for_services(context, services, wait)
@@ -142,8 +142,8 @@ def rollback(context: Context, name_or_id: str, to_revision: int | None, wait: W
 
 def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     """Remove services and wait until their tasks are gone. Nothing is removed if one of the names is unknown."""
-    found = {service.id: service for service in (context.ask(GetService(name)).service for name in names)}
-    removed = [context.ask(RemoveService(id)) for id in found]
+    services = {service.id: service for service in (context.ask(GetService(name)).service for name in names)}
+    removed = [context.ask(RemoveService(id)) for id in services]
     names_removed = [service.spec.name for service in removed]
     context.show(removed, [service.id for service in removed], lambda: output.print_lines(names_removed))
     if not wait.detach:
@@ -235,17 +235,17 @@ def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message
 
 def load_file_flags(flags: dict[str, Any]) -> dict[str, Any]:
     """Return `flags` with each reference to a file or to standard input replaced by its content."""
-    found = dict(flags)
+    loaded = dict(flags)
     if "registry_auth" in flags:
-        found["registry_auth"] = read_secret(flags["registry_auth"], "SWARM_REGISTRY_AUTH", "--registry-auth")
+        loaded["registry_auth"] = read_secret(flags["registry_auth"], "SWARM_REGISTRY_AUTH", "--registry-auth")
     if "env_file" in flags:
-        read = {name: value for path in found.pop("env_file") for name, value in _read_env_file(path).items()}
+        read = {name: value for path in loaded.pop("env_file") for name, value in _read_env_file(path).items()}
         typed = flags.get("env", [])
         names = {entry.partition("=")[0] for entry in typed}
-        found["env"] = [*(f"{name}={value}" for name, value in read.items() if name not in names), *typed]
+        loaded["env"] = [*(f"{name}={value}" for name, value in read.items() if name not in names), *typed]
     if "payload" in flags:
-        found["payload"] = _read_payload(flags["payload"])
-    return found
+        loaded["payload"] = _read_payload(flags["payload"])
+    return loaded
 
 
 def _read_env_file(path: str) -> dict[str, str]:
@@ -268,8 +268,8 @@ def _read_payload(text: str) -> bytes:
 # --- reading -------------------------------------------------------------------------------------------------------
 def list_service_tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None:
     """List the tasks of services, newest first in each slot."""
-    asked = [ListTasks(service=parse_name_argument("NAME", name), all=all) for name in names]
-    views = [view for request in asked for view in context.ask(request)]
+    requests = [ListTasks(service=parse_name_argument("NAME", name), all=all) for name in names]
+    views = [view for request in requests for view in context.ask(request)]
     print_tasks(context, attach_usage(context, views), now)
 
 
@@ -299,7 +299,7 @@ def _build_service_fields(view: ServiceView) -> Iterable[tuple[str, str]]:
         words = state.name.lower().replace("_", " ") if state is not UpdateState.UNKNOWN else ""
         message = service.update_status.message
         yield "Update", message if words in message else f"{words}: {message}".strip(": ")
-    yield "Address", ", ".join(f"{' and '.join(it.addresses)} on {it.network}" for it in view.addresses)
+    yield "Address", ", ".join(f"{' and '.join(vip.addresses)} on {vip.network}" for vip in view.addresses)
     yield from build_spec_fields(spec)
 
 

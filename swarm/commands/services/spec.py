@@ -173,9 +173,9 @@ def _matches_port(text: str, port: Port) -> bool:
     """Return True if the port selector `text` matches `port`. `80` and `80/tcp` match every port whose target is 80,
     while `8080:80` matches only that mapping.
     """
-    named = parse.parse_port(text)
-    is_target = (named.target, named.protocol) == (port.target, port.protocol)
-    return is_target and named.published in (0, port.published) and named.address in ("", port.address)
+    parsed = parse.parse_port(text)
+    is_target = (parsed.target, parsed.protocol) == (port.target, port.protocol)
+    return is_target and parsed.published in (0, port.published) and parsed.address in ("", port.address)
 
 
 def _normalize_constraint(text: str) -> str:

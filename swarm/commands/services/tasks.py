@@ -54,7 +54,7 @@ def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     yield "Process", str(status.pid) if status.pid else ""
     yield "Handle", status.handle
     yield "Ports", format_published_ports(status)
-    yield "Addresses", ", ".join(f"{' and '.join(it.addresses)} on {it.network}" for it in status.addresses)
+    yield "Addresses", ", ".join(f"{' and '.join(entry.addresses)} on {entry.network}" for entry in status.addresses)
     yield "Resources", ", ".join(f"{claim.kind}={','.join(claim.items) or claim.amount}" for claim in task.generic)
     if task.reason is not None:
         yield "Why", task.reason.text
@@ -110,8 +110,8 @@ def format_state(view: TaskView, now: float) -> str:
     """Format a task's state and its age, as in `Running 8 seconds ago`, with the exit code if it is non-zero."""
     status = view.task.status
     # Later status reports do not change the start time.
-    began = status.running_at if status.state is TaskState.RUNNING else 0.0
-    since = output.format_age(now, began or status.applied_at or status.at)
+    started_at = status.running_at if status.state is TaskState.RUNNING else 0.0
+    since = output.format_age(now, started_at or status.applied_at or status.at)
     code = f" ({status.exit_code})" if status.exit_code not in (None, 0) else ""
     return f"{status.state.name.capitalize()}{code} {since} ago" if since else f"{status.state.name.capitalize()}{code}"
 
@@ -140,11 +140,11 @@ def attach_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
     services = dict.fromkeys(view.task.service_id for view in views if view.task.is_live)
     if context.quiet or not services:
         return views
-    known: dict[str, TaskUsage] = {}
+    usage_by_task: dict[str, TaskUsage] = {}
     with suppress(SwarmError):  # An older leader does not measure usage.
-        found = context.ask_or_raise(GetUsage(tuple(services), waits=not context.json), USAGE_TIMEOUT_S)
-        known = {usage.task_id: usage for usage in found}
-    return [evolve(view, usage=known.get(view.task.id)) for view in views]
+        usages = context.ask_or_raise(GetUsage(tuple(services), waits=not context.json), USAGE_TIMEOUT_S)
+        usage_by_task = {usage.task_id: usage for usage in usages}
+    return [evolve(view, usage=usage_by_task.get(view.task.id)) for view in views]
 
 
 def format_usage(usage: TaskUsage | None) -> tuple[str, str]:

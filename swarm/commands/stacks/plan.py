@@ -46,24 +46,24 @@ class ClusterInventory:
     def filter_by_stack(self, stack: str) -> ClusterInventory:
         """Return the objects that belong to `stack`."""
         return ClusterInventory(
-            tuple([it for it in self.services if it.service.spec.labels.get(STACK_LABEL) == stack]),
-            tuple([it for it in self.networks if it.network.labels.get(STACK_LABEL) == stack]),
-            tuple([it for it in self.files if it.labels.get(STACK_LABEL) == stack]),
+            tuple([view for view in self.services if view.service.spec.labels.get(STACK_LABEL) == stack]),
+            tuple([view for view in self.networks if view.network.labels.get(STACK_LABEL) == stack]),
+            tuple([view for view in self.files if view.labels.get(STACK_LABEL) == stack]),
         )
 
     @property
     def labels(self) -> Iterator[Labels]:
         """The labels of every object."""
-        yield from (it.service.spec.labels for it in self.services)
-        yield from (it.network.labels for it in self.networks)
-        yield from (it.labels for it in self.files)
+        yield from (view.service.spec.labels for view in self.services)
+        yield from (view.network.labels for view in self.networks)
+        yield from (view.labels for view in self.files)
 
     def find_outside_consumers(self) -> list[str]:
         """Return the names of services outside this inventory that use its networks, secrets or configs."""
-        own = {it.service.spec.name for it in self.services}
-        users = {name for it in self.networks for name in it.services}
-        users |= {user.service for it in self.files for user in it.users}
-        return sorted(users - own)
+        members = {view.service.spec.name for view in self.services}
+        users = {name for view in self.networks for name in view.services}
+        users |= {user.service for view in self.files for user in view.users}
+        return sorted(users - members)
 
 
 @frozen
@@ -101,10 +101,10 @@ def find_deploy_errors(stack: Stack, inventory: ClusterInventory) -> list[str]:
 
 
 def _find_missing_externals(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
-    there = {("network", make_network_key(it.network.name)) for it in inventory.networks}
-    there |= {(it.kind.value, it.name.casefold()) for it in inventory.files}
+    existing = {("network", make_network_key(view.network.name)) for view in inventory.networks}
+    existing |= {(view.kind.value, view.name.casefold()) for view in inventory.files}
     for need in stack.needs:
-        if (need.kind, need.name.casefold()) not in there:
+        if (need.kind, need.name.casefold()) not in existing:
             content = "" if need.kind == "network" else " FILE"
             yield (
                 f"{need.where}: {need.kind} {need.name} does not exist: run "
@@ -114,21 +114,25 @@ def _find_missing_externals(stack: Stack, inventory: ClusterInventory) -> Iterat
 
 def _find_name_conflicts(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
     """Yield an error for each name that is already used by an object outside the stack."""
-    own = inventory.filter_by_stack(stack.name)
-    taken = {("service", it.service.spec.name.casefold()) for it in inventory.services if it not in own.services}
-    taken |= {("network", make_network_key(it.network.name)) for it in inventory.networks if it not in own.networks}
-    taken |= {(it.kind.value, it.name.casefold()) for it in inventory.files if it not in own.files}
+    owned = inventory.filter_by_stack(stack.name)
+    foreign = {
+        ("service", view.service.spec.name.casefold()) for view in inventory.services if view not in owned.services
+    }
+    foreign |= {
+        ("network", make_network_key(view.network.name)) for view in inventory.networks if view not in owned.networks
+    }
+    foreign |= {(view.kind.value, view.name.casefold()) for view in inventory.files if view not in owned.files}
     for spec in stack.services:
-        if ("service", spec.name.casefold()) in taken:
+        if ("service", spec.name.casefold()) in foreign:
             yield (
                 f"there is a service {spec.name} that does not belong to this stack: remove that service, or give "
                 "the stack another name"
             )
     for kind, name in [
-        *(("network", it.name) for it in stack.networks),
-        *((it.kind.value, it.name) for it in stack.files),
+        *(("network", network.name) for network in stack.networks),
+        *((file.kind.value, file.name) for file in stack.files),
     ]:
-        if (kind, name.casefold()) in taken:
+        if (kind, name.casefold()) in foreign:
             yield (
                 f"there is a {kind} {name} that does not belong to this stack: set `external: true` to use the "
                 f"existing {kind}"
@@ -137,7 +141,7 @@ def _find_name_conflicts(stack: Stack, inventory: ClusterInventory) -> Iterator[
 
 def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
     """Yield an error for each change to a setting that is fixed at creation."""
-    networks = {make_network_key(it.network.name): it.network for it in inventory.networks}
+    networks = {make_network_key(view.network.name): view.network for view in inventory.networks}
     for network in stack.networks:
         existing = networks.get(make_network_key(network.name))
         if existing is None:
@@ -161,7 +165,9 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
                 f"network {network.name} exists with a different MTU, internal or encrypted setting, which cannot "
                 "change: use another name"
             )
-    services = {it.service.spec.name.casefold(): it.service for it in inventory.filter_by_stack(stack.name).services}
+    services = {
+        view.service.spec.name.casefold(): view.service for view in inventory.filter_by_stack(stack.name).services
+    }
     for spec in stack.services:
         stored = services.get(spec.name.casefold())
         if stored is not None and stored.spec.name != spec.name:
@@ -190,8 +196,12 @@ def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
 
 def find_outdated_labels(stack: Stack, inventory: ClusterInventory) -> list[str]:
     """Return the names of networks whose labels differ from the file. A network keeps the labels it was created with."""
-    labels = {make_network_key(it.network.name): it.network.labels for it in inventory.networks}
-    return [it.name for it in stack.networks if labels.get(make_network_key(it.name), it.labels) != it.labels]
+    labels = {make_network_key(view.network.name): view.network.labels for view in inventory.networks}
+    return [
+        network.name
+        for network in stack.networks
+        if labels.get(make_network_key(network.name), network.labels) != network.labels
+    ]
 
 
 # --- the steps -----------------------------------------------------------------------------------------------------
@@ -199,21 +209,21 @@ def build_file_updates(stack: Stack, inventory: ClusterInventory) -> list[Update
     """Return the requests that update existing secrets and configs. The requests do not update the stack's own
     services, because the deploy updates those services separately.
     """
-    there = {make_name_key(it.kind, it.name): it for it in inventory.files}
+    existing = {make_name_key(view.kind, view.name): view for view in inventory.files}
     leave = tuple([spec.name for spec in stack.services])
     return [
-        _build_file_update(file, there[make_name_key(file.kind, file.name)], leave)
+        _build_file_update(file, existing[make_name_key(file.kind, file.name)], leave)
         for file in stack.files
-        if make_name_key(file.kind, file.name) in there
+        if make_name_key(file.kind, file.name) in existing
     ]
 
 
 def _build_file_update(file: StackFile, view: FileView, skipped_services: tuple[str, ...]) -> UpdateFile:
-    gone = tuple([label for label in view.labels if label not in file.labels])
+    removed_labels = tuple([label for label in view.labels if label not in file.labels])
     template = None if file.template == view.template else file.template
     driver = None if file.driver == view.driver else file.driver
     return UpdateFile(
-        file.kind, view.name, file.data, file.labels, gone, skipped_services, template=template, driver=driver
+        file.kind, view.name, file.data, file.labels, removed_labels, skipped_services, template=template, driver=driver
     )
 
 
@@ -225,7 +235,7 @@ def plan_deploy_steps(
     `previews` holds the predicted result of each secret or config update, computed as if no service were excluded from
     the update.
     """
-    networks = {make_network_key(it.network.name) for it in inventory.networks}
+    networks = {make_network_key(view.network.name) for view in inventory.networks}
     for network in stack.networks:
         if make_network_key(network.name) not in networks:
             yield DeployStep("create", "network", network.name, request=CreateNetwork.from_spec(network))
@@ -233,9 +243,9 @@ def plan_deploy_steps(
     """Maps each service to the name keys (see `make_name_key`) of the secrets and configs for which its tasks have
     outdated content.
     """
-    there = {make_name_key(it.kind, it.name) for it in inventory.files}
+    files = {make_name_key(view.kind, view.name) for view in inventory.files}
     for file in stack.files:
-        if make_name_key(file.kind, file.name) not in there:
+        if make_name_key(file.kind, file.name) not in files:
             create = CreateFile(file.kind, file.name, file.data, file.labels, file.template, file.driver)
             yield DeployStep("create", file.kind.value, file.name, request=create)
     for update, written in previews:
@@ -246,9 +256,9 @@ def plan_deploy_steps(
         if written.is_new or others:
             text = f"also for {', '.join(others)}" if others else ""
             yield DeployStep("update", update.kind.value, update.name, text, request=update)
-    made = {it.volume.name for it in inventory.volumes if it.made is not None}
+    csi_volumes = {view.volume.name for view in inventory.volumes if view.made is not None}
     for volume in stack.volumes:
-        if volume.name not in made:
+        if volume.name not in csi_volumes:
             yield DeployStep("create", "volume", volume.name, request=CreateCsiVolume(volume))
     # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
     yield from _plan_replication_steps(stack, inventory, ends_failover=True)
@@ -274,20 +284,20 @@ def _plan_replication_steps(stack: Stack, inventory: ClusterInventory, *, ends_f
     """Yield the deploy steps that change volume replication rules. If `ends_failover` is set, yield only the steps that
     turn automatic failover off. Otherwise yield only the remaining steps.
     """
-    there = {it.volume.name: it.volume.copies.rule for it in inventory.volumes}
-    for wanted in stack.copies:
-        stored = there.get(wanted.name, ReplicationPolicy())
-        found = ReplicationPolicy(
-            wanted.count or 0,
-            wanted.every_s or stored.every_s,
-            wanted.on_loss or stored.on_loss,
-            stored.max_age_s if wanted.max_age_s is None else wanted.max_age_s or None,
+    policies = {view.volume.name: view.volume.copies.rule for view in inventory.volumes}
+    for request in stack.copies:
+        stored = policies.get(request.name, ReplicationPolicy())
+        desired = ReplicationPolicy(
+            request.count or 0,
+            request.every_s or stored.every_s,
+            request.on_loss or stored.on_loss,
+            stored.max_age_s if request.max_age_s is None else request.max_age_s or None,
         )
         is_ending = stored.on_loss is FailoverPolicy.COPY and (
-            found.on_loss is not FailoverPolicy.COPY or not found.count
+            desired.on_loss is not FailoverPolicy.COPY or not desired.count
         )
-        if found != stored and is_ending == ends_failover:
-            yield DeployStep("update", "volume", wanted.name, _describe_rule_change(stored, found), request=wanted)
+        if desired != stored and is_ending == ends_failover:
+            yield DeployStep("update", "volume", request.name, _describe_rule_change(stored, desired), request=request)
 
 
 def _describe_rule_change(old_policy: ReplicationPolicy, new_policy: ReplicationPolicy) -> str:
@@ -313,12 +323,12 @@ def find_empty_volume_warnings(stack: Stack, inventory: ClusterInventory) -> Ite
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
     """
-    with_data = [it for it in inventory.volumes if it.volume.homes and it.made is None]
-    own = list_stack_volumes(stack)
-    for name in sorted(set(own) - {it.volume.name for it in with_data}):
+    with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
+    stack_volumes = list_stack_volumes(stack)
+    for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
         suffix = name.removeprefix(stack.name)
         for other in with_data:
-            if other.volume.name.endswith(suffix) and other.volume.name not in own and not other.services:
+            if other.volume.name.endswith(suffix) and other.volume.name not in stack_volumes and not other.services:
                 yield (
                     f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
                     f"{', '.join(other.homes)}. If the stack was renamed, "
@@ -332,8 +342,8 @@ def _sort_by_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
     The cluster starts them in the right order regardless. Creating them in this order avoids warnings about
     dependencies that do not exist yet.
     """
-    named = {spec.name: spec for spec in specs}
-    return [named[name] for group in group_by_start_order(named.values()) for name in group]
+    by_name = {spec.name: spec for spec in specs}
+    return [by_name[name] for group in group_by_start_order(by_name.values()) for name in group]
 
 
 def group_by_start_order(specs: Iterable[ServiceSpec]) -> list[list[str]]:
@@ -345,18 +355,20 @@ def find_obsolete_services(stack: Stack, inventory: ClusterInventory) -> list[Se
     """Return the stack's services that are no longer in the file."""
     described = {*(spec.name for spec in stack.services), *stack.left_out}
     return [
-        it.service for it in inventory.filter_by_stack(stack.name).services if it.service.spec.name not in described
+        view.service
+        for view in inventory.filter_by_stack(stack.name).services
+        if view.service.spec.name not in described
     ]
 
 
 def _describe_change(service: Service, desired: ServiceSpec, stale_files: Collection[str]) -> str:
     """Describe what changes for a service, or return "" if nothing does. Resuming a halted update counts as a change."""
-    found = describe_spec_changes(service.spec, merge_with_stored_spec(service.spec, desired))
+    changes = describe_spec_changes(service.spec, merge_with_stored_spec(service.spec, desired))
     uses = dict.fromkeys((use.kind, use.name) for use in service.spec.task.files if _get_file_key(use) in stale_files)
-    found += [f"content of {kind.value} {name}" for kind, name in uses]
-    if not found and service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES:
+    changes += [f"content of {kind.value} {name}" for kind, name in uses]
+    if not changes and service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES:
         return "continue its update"
-    return ", ".join(found)
+    return ", ".join(changes)
 
 
 def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:
@@ -390,7 +402,7 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
     is_alone = desired.at_most_one or (stored.at_most_one and bool(find_csi_mounts(desired)))
     mode = stored.endpoint_mode if desired.endpoint_mode is EndpointMode.AUTO else desired.endpoint_mode
     ports = inherit_port_assignments(desired.ports, stored.ports)
-    found = evolve(
+    merged = evolve(
         desired,
         task=task,
         labels=labels,
@@ -399,7 +411,7 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
         endpoint_mode=mode,
         at_most_one=is_alone,
     )
-    return keep_stored_notation(keep_current_replicas(found, stored), stored)
+    return keep_stored_notation(keep_current_replicas(merged, stored), stored)
 
 
 def _choose_image(stored_image: str, desired_image: str) -> str:
@@ -431,13 +443,17 @@ class StackView:
 
 def summarize_stacks(inventory: ClusterInventory) -> list[StackView]:
     """Return all stacks sorted by name, including those that have only networks or secrets left."""
-    found = []
+    summaries = []
     for name in sorted({labels[STACK_LABEL] for labels in inventory.labels if STACK_LABEL in labels}):
-        own = inventory.filter_by_stack(name)
-        kinds = [it.kind for it in own.files]
-        found.append(
+        owned = inventory.filter_by_stack(name)
+        kinds = [view.kind for view in owned.files]
+        summaries.append(
             StackView(
-                name, len(own.services), len(own.networks), kinds.count(FileKind.SECRET), kinds.count(FileKind.CONFIG)
+                name,
+                len(owned.services),
+                len(owned.networks),
+                kinds.count(FileKind.SECRET),
+                kinds.count(FileKind.CONFIG),
             )
         )
-    return found
+    return summaries

@@ -29,15 +29,15 @@ COMPOSE_SEPARATOR_VARIABLE = "COMPOSE_PATH_SEPARATOR"
 
 def load_compose_files(files: Sequence[str]) -> list[ComposeFile]:
     """Read the Compose files. Exit with a usage error if one cannot be read."""
-    found = []
+    sources = []
     for file in files or _find_default_files():
         try:
             data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
-            found.append(ComposeFile(name, data.decode(), str(directory)))
+            sources.append(ComposeFile(name, data.decode(), str(directory)))
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"{file}: {describe_read_error(error)}")
-    return found
+    return sources
 
 
 def read_file(path: str) -> bytes:
@@ -50,19 +50,19 @@ def _find_default_files() -> list[str]:
     override file. Print a note unless only the default file is used.
     """
     variables = {**_read_dotenv(), **os.environ}
-    named = variables.get(COMPOSE_FILE_VARIABLE, "")
-    if named:
-        found = [file for file in named.split(variables.get(COMPOSE_SEPARATOR_VARIABLE) or os.pathsep) if file]
+    configured = variables.get(COMPOSE_FILE_VARIABLE, "")
+    if configured:
+        files = [file for file in configured.split(variables.get(COMPOSE_SEPARATOR_VARIABLE) or os.pathsep) if file]
     else:
-        there = [name for name in DEFAULT_FILES if Path(name).is_file()]
-        found = [*there[:1], *([name for name in OVERRIDE_FILES if Path(name).is_file()][:1] if there else [])]
-    if not found:
+        existing = [name for name in DEFAULT_FILES if Path(name).is_file()]
+        files = [*existing[:1], *([name for name in OVERRIDE_FILES if Path(name).is_file()][:1] if existing else [])]
+    if not files:
         exit_with_usage_error(
             "there is no compose.yaml here: specify a Compose file with -f FILE, or - for standard input"
         )
-    if named or len(found) > 1:
-        output.note(f"note: reading {' and '.join(found)}; use -f FILE to choose other files")
-    return found
+    if configured or len(files) > 1:
+        output.note(f"note: reading {' and '.join(files)}; use -f FILE to choose other files")
+    return files
 
 
 def _read_dotenv() -> dict[str, str]:

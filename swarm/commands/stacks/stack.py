@@ -104,11 +104,11 @@ def print_config(context: Context, files: Sequence[str]) -> None:
 
     Its paths are absolute, so that it can be used from any directory.
     """
-    found = load_compose_files(files)
-    stack = _load_stack("stack", found)
+    sources = load_compose_files(files)
+    stack = _load_stack("stack", sources)
     tree = escape_variables(
         resolve_paths(
-            read_files(STACK_NAME_PLACEHOLDER, found, os.environ, read_file)[0], found[0].directory, os.environ
+            read_files(STACK_NAME_PLACEHOLDER, sources, os.environ, read_file)[0], sources[0].directory, os.environ
         )
     )
     context.show(
@@ -132,34 +132,35 @@ def _fetch_inventory(context: Context) -> ClusterInventory:
 
 def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
     """Deploy a stack from Compose files: show the planned changes, apply them, and wait for all services to converge."""
-    found = load_compose_files(files)
-    stack = _load_stack(name, found)
+    sources = load_compose_files(files)
+    stack = _load_stack(name, sources)
     if options.build and not options.plan:
-        build_images(name, [file.name for file in found])
-    present = _fetch_inventory(context)
+        build_images(name, [file.name for file in sources])
+    inventory = _fetch_inventory(context)
     if stack.copies or stack.volumes or list_stack_volumes(stack):
-        present = evolve(present, volumes=context.ask(ListVolumes()))
-    errors = find_deploy_errors(stack, present)
+        inventory = evolve(inventory, volumes=context.ask(ListVolumes()))
+    errors = find_deploy_errors(stack, inventory)
     if errors:
         for text in errors[:-1]:
             output.note(f"error: {text}")
         exit_with_error(errors[-1])
-    stack = evolve(stack, services=tuple(_resolve_images(context, stack, present, options)))
+    stack = evolve(stack, services=tuple(_resolve_images(context, stack, inventory, options)))
     if options.with_auth:
-        stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, present)))
+        stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, inventory)))
     previews = [
-        (update, context.ask(evolve(update, plan_only=True, leave=()))) for update in build_file_updates(stack, present)
+        (update, context.ask(evolve(update, plan_only=True, leave=())))
+        for update in build_file_updates(stack, inventory)
     ]
-    todo = list(plan_deploy_steps(stack, present, previews, options.prune))
+    todo = list(plan_deploy_steps(stack, inventory, previews, options.prune))
     _show_steps(context, todo)
     for step in todo:
         if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
             warn_about_trailing_newline(step.request.kind, step.name, step.request.data)
-    output.warn(find_empty_volume_warnings(stack, present))
-    for network in find_outdated_labels(stack, present):
+    output.warn(find_empty_volume_warnings(stack, inventory))
+    for network in find_outdated_labels(stack, inventory):
         output.note(f"note: network {network} keeps the labels that it was created with")
     if not options.prune:
-        for service in find_obsolete_services(stack, present):
+        for service in find_obsolete_services(stack, inventory):
             output.note(f"note: service {service.spec.name} is no longer in the file; --prune removes it")
     if options.plan:
         return
@@ -168,12 +169,12 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         return
     wait = wait.start_timer()
     changed = {service.id for service in written}
-    wanted = {spec.name for spec in stack.services}
+    service_names = {spec.name for spec in stack.services}
     # Also wait for unchanged services that have not converged yet, such as after an interrupted deploy.
     unfinished = [
         view.service
-        for view in present.filter_by_stack(name).services
-        if view.service.id not in changed and view.running < view.desired and view.service.spec.name in wanted
+        for view in inventory.filter_by_stack(name).services
+        if view.service.id not in changed and view.running < view.desired and view.service.spec.name in service_names
     ]
     wait_for_services(context, [*written, *unfinished], wait)
     for service in removed:
@@ -186,13 +187,13 @@ def _show_steps(context: Context, steps: Sequence[DeployStep]) -> None:
     def print_steps_as_text() -> None:
         if steps:
             output.print_table(
-                ("ACTION", "KIND", "NAME", "CHANGE"), [(it.verb, it.kind, it.name, it.text) for it in steps]
+                ("ACTION", "KIND", "NAME", "CHANGE"), [(step.verb, step.kind, step.name, step.text) for step in steps]
             )
         else:
             output.print_lines(["nothing to change"])
 
-    shown = [{"verb": it.verb, "kind": it.kind, "name": it.name, "text": it.text} for it in steps]
-    context.show(shown, [it.name for it in steps], print_steps_as_text)
+    documents = [{"verb": step.verb, "kind": step.kind, "name": step.name, "text": step.text} for step in steps]
+    context.show(documents, [step.name for step in steps], print_steps_as_text)
     output.flush_stdout()
 
 
@@ -230,19 +231,21 @@ def _resolve_images(
     queried once per image.
     """
     stored = {view.service.spec.name: view.service.spec.task.runtime for view in inventory.services}
-    known: dict[str, str] = {}
+    resolved: dict[str, str] = {}
     silent: set[str] = set()
     for described in stack.services:
         spec = add_registry_credentials(described) if options.with_auth else described
         image, before = get_container(spec).image, stored.get(spec.name)
         is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
         if options.resolve is ResolveImagePolicy.ALWAYS or (options.resolve is ResolveImagePolicy.CHANGED and is_new):
-            if image not in known:
-                known[image] = get_container(resolve_image(context, spec, silent, plan_only=options.plan)).image
-                if not options.plan and described.name in stack.built and "@" not in known[image]:
+            if image not in resolved:
+                resolved[image] = get_container(resolve_image(context, spec, silent, plan_only=options.plan)).image
+                if not options.plan and described.name in stack.built and "@" not in resolved[image]:
                     hint = f"run `docker compose -p {stack.name} build`, or add --build"
-                    exit_with_error(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
-            spec = replace_image(spec, known[image])
+                    exit_with_error(
+                        f"image {resolved[image]} is not on this machine, and no registry has it", hint=hint
+                    )
+            spec = replace_image(spec, resolved[image])
         yield spec
 
 
@@ -282,22 +285,22 @@ def list_stacks(context: Context) -> None:
         summarize_stacks(_fetch_inventory(context)),
         Listing(
             ("NAME", "SERVICES"),
-            lambda found: [(one.name, str(one.services)) for one in found],
-            lambda one: one.name,
-            {"name": lambda one: (one.name,)},
+            lambda stacks: [(stack.name, str(stack.services)) for stack in stacks],
+            lambda stack: stack.name,
+            {"name": lambda stack: (stack.name,)},
         ),
     )
 
 
 def _fetch_stack_objects(context: Context, name: str) -> ClusterInventory:
     """Return the objects of a stack. Exit with an error if it has none."""
-    found = _fetch_inventory(context).filter_by_stack(name)
-    if not next(found.labels, None):
+    inventory = _fetch_inventory(context).filter_by_stack(name)
+    if not next(inventory.labels, None):
         exit_with_error(
             f"there is no stack {name!r}",
             hint="run `swarm stack ls` to list the stacks, or `swarm stack deploy -f FILE NAME` to create one",
         )
-    return found
+    return inventory
 
 
 def list_stack_services(context: Context, name: str) -> None:
@@ -306,14 +309,14 @@ def list_stack_services(context: Context, name: str) -> None:
 
 
 def list_stack_tasks(context: Context, name: str, all: bool, now: float) -> None:
-    asked = [ListTasks(service=view.service.id, all=all) for view in _fetch_stack_objects(context, name).services]
-    print_tasks(context, [view for request in asked for view in context.ask(request)], now)
+    requests = [ListTasks(service=view.service.id, all=all) for view in _fetch_stack_objects(context, name).services]
+    print_tasks(context, [view for request in requests for view in context.ask(request)], now)
 
 
 def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
-    own, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
-    services = [view.service.spec for view in own.services]
+    inventory, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
+    services = [view.service.spec for view in inventory.services]
     rules = {view.volume.name: view.volume.copies.rule for view in context.ask(ListVolumes())}
     try:
         tree = build_compose_file(name, services, [view.network for view in networks], rules)
@@ -331,9 +334,9 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     """Remove stacks. The services are removed first. The other objects that they used are removed once the last task
     has exited. Volumes are kept.
     """
-    found = {name: _fetch_stack_objects(context, name) for name in names}
-    for name, own in found.items():
-        if users := own.find_outside_consumers():
+    inventories = {name: _fetch_stack_objects(context, name) for name in names}
+    for name, inventory in inventories.items():
+        if users := inventory.find_outside_consumers():
             text = (
                 f"stack {name} has networks, secrets or configs that are used by services outside the stack: "
                 f"{', '.join(users)}"
@@ -341,27 +344,29 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
             exit_with_error(
                 text, hint="remove those services first, or detach them from these objects with `swarm svc update`"
             )
-    left = {view.service.spec.name: view.service for own in found.values() for view in own.services}
+    remaining = {
+        view.service.spec.name: view.service for inventory in inventories.values() for view in inventory.services
+    }
     wait = wait.start_timer()
     try:
-        for group in reversed(group_by_start_order([service.spec for service in left.values()])):
-            for service in [context.ask(RemoveService(left.pop(name).id)) for name in group]:
+        for group in reversed(group_by_start_order([service.spec for service in remaining.values()])):
+            for service in [context.ask(RemoveService(remaining.pop(name).id)) for name in group]:
                 wait_for_service(context, service, wait, is_removal=True)
     except SystemExit:
-        for service in left.values():  # The wait failed; remove the rest without ordering rather than not at all.
+        for service in remaining.values():  # The wait failed; remove the rest without ordering rather than not at all.
             context.ask(RemoveService(service.id))
         output.note(
             f"hint: run `swarm stack rm {' '.join(names)}` again to remove the remaining networks, secrets and configs"
         )
         raise
-    for own in found.values():
+    for inventory in inventories.values():
         for kind in FileKind:
-            if names_of_kind := tuple([it.name for it in own.files if it.kind is kind]):
+            if names_of_kind := tuple([view.name for view in inventory.files if view.kind is kind]):
                 context.ask(RemoveFiles(kind, names_of_kind))
-        if own.networks:
-            context.ask(RemoveNetworks(tuple([it.network.name for it in own.networks])))
-    gone = list(found)
-    context.show(gone, gone)
+        if inventory.networks:
+            context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
+    removed_names = list(inventories)
+    context.show(removed_names, removed_names)
 
 
 def build_images(stack: str, files: Sequence[str]) -> None:

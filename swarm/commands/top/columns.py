@@ -116,13 +116,13 @@ COLUMNS: dict[TopList, Sequence[Column]] = {
 def compute_widths(columns: Sequence[Column], names: Sequence[str], total_width: int) -> list[int]:
     """Return the width of each column so that a line fits in `total_width`. Columns that do not fit get 0 and are omitted."""
     longest = max(map(output.measure_width, names), default=0)
-    found = [column.width or min(max(longest, 4), int(total_width * NAME_WIDTH_FRACTION)) for column in columns]
-    found[-1] = 0
-    found[-1] = total_width - sum(found) - COLUMN_GAP * (len(found) - 1)
-    for at, width in enumerate(found):
-        found[at] = max(0, min(width, total_width))
-        total_width -= found[at] + COLUMN_GAP
-    return found
+    widths = [column.width or min(max(longest, 4), int(total_width * NAME_WIDTH_FRACTION)) for column in columns]
+    widths[-1] = 0
+    widths[-1] = total_width - sum(widths) - COLUMN_GAP * (len(widths) - 1)
+    for index, width in enumerate(widths):
+        widths[index] = max(0, min(width, total_width))
+        total_width -= widths[index] + COLUMN_GAP
+    return widths
 
 
 def fit_text(text: str, width: int) -> str:

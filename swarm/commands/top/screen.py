@@ -126,8 +126,8 @@ class Screen:
 
     def _track_selection(self) -> None:
         if self._held is not None and _get_row_identity(self.row) != self._held:
-            found = (at for at, row in enumerate(self.rows) if _get_row_identity(row) == self._held)
-            self.active = next(found, self.active)
+            matches = (index for index, row in enumerate(self.rows) if _get_row_identity(row) == self._held)
+            self.active = next(matches, self.active)
 
     # --- rows ------------------------------------------------------------------------------------------------------
     @property
@@ -148,8 +148,10 @@ class Screen:
     def _filter_and_sort_rows(self, column_index: int, is_descending: bool) -> list[Any]:
         picture, words = self.picture, self.filter.casefold().split()
         columns = COLUMNS[self.listed]
-        found: Any = picture.events if self.listed is TopList.EVENTS else getattr(picture, self.listed.value).values()
-        rows = [row for row in found if words or getattr(row, "is_live", True)]
+        candidates: Any = (
+            picture.events if self.listed is TopList.EVENTS else getattr(picture, self.listed.value).values()
+        )
+        rows = [row for row in candidates if words or getattr(row, "is_live", True)]
         if words:
             texts = (" ".join(column.text(row, picture) for column in columns).casefold() for row in rows)
             rows = [row for row, text in zip(rows, texts, strict=True) if all(word in text for word in words)]
@@ -164,8 +166,8 @@ class Screen:
     def draw(self, width: int, height: int) -> list[str]:
         """Return the screen as exactly `height` lines, none wider than `width`."""
         self._height = height
-        room = max(1, height - NON_ROW_LINE_COUNT)
-        body = self._draw_details(width, room) if self.details is not None else self._draw_table(width, room)
+        row_count = max(1, height - NON_ROW_LINE_COUNT)
+        body = self._draw_details(width, row_count) if self.details is not None else self._draw_table(width, row_count)
         lines = [self._draw_title(width), self._draw_alerts(width), *body]
         lines += [""] * (height - 1 - len(lines))
         return [*lines[: height - 1], self._draw_key_help(width)]
@@ -174,13 +176,13 @@ class Screen:
         picture = self.picture
         live = sum(task.is_live for task in picture.tasks.values())
         counts = {TopList.SERVICES: len(picture.services), TopList.TASKS: live, TopList.NODES: len(picture.nodes)}
-        line, left = "", width
+        line, remaining = "", width
         for number, name in enumerate(TopList, 1):
             text = f" {number} {name.value}" + (f" {counts[name]} " if name in counts else " ")
-            text = fit_text(text, min(len(text), left))
-            left -= len(text)
+            text = fit_text(text, min(len(text), remaining))
+            remaining -= len(text)
             line += f"{REVERSE}{text}{RESET}" if name is self.listed else text
-        return f"{line}{DIM}{fit_text(self.status.rjust(left - 1), left)}{RESET}"
+        return f"{line}{DIM}{fit_text(self.status.rjust(remaining - 1), remaining)}{RESET}"
 
     def _draw_alerts(self, width: int) -> str:
         texts = []
@@ -205,14 +207,16 @@ class Screen:
         self.active = max(0, min(self.active, len(rows) - 1))
         # Scroll just enough to keep the selected row visible.
         self.first = max(min(self.first, self.active, max(0, len(rows) - row_count)), self.active - row_count + 1)
-        shown = rows[self.first : self.first + row_count]
-        sizes = compute_widths(columns, [row.name for row in shown], width - 2)
-        at, down = self.sorts.get(self.listed, (0, False))
-        headers = [column.header + ("↓" if down else "↑") * (number == at) for number, column in enumerate(columns)]
+        visible = rows[self.first : self.first + row_count]
+        sizes = compute_widths(columns, [row.name for row in visible], width - 2)
+        sort_column, down = self.sorts.get(self.listed, (0, False))
+        headers = [
+            column.header + ("↓" if down else "↑") * (number == sort_column) for number, column in enumerate(columns)
+        ]
         lines = [BOLD + self._draw_row(headers, sizes) + RESET]
-        for number, row in enumerate(shown, self.first):
+        for number, row in enumerate(visible, self.first):
             cells = [column.text(row, self.picture) for column in columns]
-            state = next(at for at, column in enumerate(columns) if column.header in ("STATE", "WHAT"))
+            state = next(index for index, column in enumerate(columns) if column.header in ("STATE", "WHAT"))
             if number == self.active:
                 lines.append(REVERSE + self._draw_row(cells, sizes) + RESET)
             else:
@@ -226,10 +230,10 @@ class Screen:
     def _draw_row(
         self, cells: Sequence[str], sizes: Sequence[int], state_column: int = -1, tone: Tone = Tone.IDLE
     ) -> str:
-        shown = [fit_text(cell, size) for cell, size in zip(cells, sizes, strict=True)]
+        fitted = [fit_text(cell, size) for cell, size in zip(cells, sizes, strict=True)]
         if state_column >= 0:
-            shown[state_column] = self._colorize(shown[state_column], tone)
-        return f" {(' ' * COLUMN_GAP).join(cell for cell, size in zip(shown, sizes, strict=True) if size)} "
+            fitted[state_column] = self._colorize(fitted[state_column], tone)
+        return f" {(' ' * COLUMN_GAP).join(cell for cell, size in zip(fitted, sizes, strict=True) if size)} "
 
     def _draw_details(self, width: int, row_count: int) -> list[str]:
         lines: list[str] = []
@@ -244,8 +248,12 @@ class Screen:
     def _draw_key_help(self, width: int) -> str:
         if self.is_typing:
             return fit_text(f" / {self.filter}█  {FILTER_KEY_HELP}", width)
-        kept = f"  filter: {self.filter}" if self.filter else ""
-        return DIM + fit_text(f" {LIST_KEY_HELP if self.details is None else DETAILS_KEY_HELP}{kept}", width) + RESET
+        filter_note = f"  filter: {self.filter}" if self.filter else ""
+        return (
+            DIM
+            + fit_text(f" {LIST_KEY_HELP if self.details is None else DETAILS_KEY_HELP}{filter_note}", width)
+            + RESET
+        )
 
     def _colorize(self, text: str, tone: Tone) -> str:
         return f"{TONE_COLORS[tone]}{text}{RESET}" if self.has_colour else text

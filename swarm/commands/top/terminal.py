@@ -31,7 +31,9 @@ def parse_keys(data: bytes) -> Iterator[str]:
     text = data.decode(errors="ignore")
     while text:
         if text[0] == "\x1b" and len(text) > 1:
-            end = next((at for at, char in enumerate(text[2:], 2) if char.isalpha() or char == "~"), len(text) - 1)
+            end = next(
+                (index for index, char in enumerate(text[2:], 2) if char.isalpha() or char == "~"), len(text) - 1
+            )
             name = _KEYS_BY_ESCAPE_SEQUENCE.get(text[1 : end + 1])
             text = text[end + 1 :]
             if name is not None:
@@ -81,8 +83,8 @@ class Terminal:
     @property
     def size(self) -> tuple[int, int]:
         """The terminal's size in columns and lines."""
-        found = shutil.get_terminal_size()
-        return found.columns, found.lines
+        size = shutil.get_terminal_size()
+        return size.columns, size.lines
 
     def show(self, lines: Sequence[str]) -> None:
         """Display `lines`, rewriting only those that have changed."""

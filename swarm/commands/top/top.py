@@ -70,8 +70,8 @@ class _TopApp:
         while True:
             try:
                 link = await daemon.get_link()
-                async with link.stream(WatchCluster()) as inlet:
-                    async for item in inlet:
+                async with link.stream(WatchCluster()) as stream:
+                    async for item in stream:
                         self._screen.picture.apply_changes(item)
                         self._screen.status = "live"
                         self._changed.set()
@@ -123,8 +123,8 @@ class _TopApp:
         """Stream a row's details to the screen. The user may close them at any time."""
         with scope:
             lines: list[str] = []
-            async with aclosing(self._iter_detail_lines(daemon, row)) as found:
-                async for line in found:
+            async with aclosing(self._iter_detail_lines(daemon, row)) as details:
+                async for line in details:
                     if self._screen.details is None:
                         return
                     lines.append(line)
@@ -141,12 +141,12 @@ class _TopApp:
         try:
             link = await daemon.get_link()
             if kind is TopList.SERVICES:
-                why = await link.ask(ExplainService(row.id), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
-                for line in _format_reasons(group_explanations(why)):
+                explanation = await link.ask(ExplainService(row.id), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+                for line in _format_reasons(group_explanations(explanation)):
                     yield line
             elif kind is TopList.TASKS:
-                async with link.stream(FollowLogs(row.id, tail=LOG_TAIL_LINES)) as inlet:
-                    async for item in inlet:
+                async with link.stream(FollowLogs(row.id, tail=LOG_TAIL_LINES)) as stream:
+                    async for item in stream:
                         yield item.note if item.line is None else sanitize(item.line.data.decode(errors="replace"))
         except SwarmError as error:
             yield error.text

@@ -55,12 +55,14 @@ class _CommandWrapper:
     @cached_property
     def __signature__(self) -> inspect.Signature:
         unknown = dict.fromkeys(("Context", "WaitOptions"), object)  # Imported only for type checkers.
-        own = inspect.signature(self._function, eval_str=True, locals=unknown).parameters.values()
-        return inspect.Signature([*(one for one in own if one.name not in self._made), *self._build_options()])
+        parameters = inspect.signature(self._function, eval_str=True, locals=unknown).parameters.values()
+        return inspect.Signature(
+            [*(param for param in parameters if param.name not in self._made), *self._build_options()]
+        )
 
     @property
     def __annotations__(self) -> dict[str, Any]:  # type: ignore[override]  # mimics a function
-        return {name: one.annotation for name, one in self.__signature__.parameters.items()}
+        return {name: param.annotation for name, param in self.__signature__.parameters.items()}
 
 
 class _ContextCommandWrapper(_CommandWrapper):
@@ -79,8 +81,12 @@ class _ContextCommandWrapper(_CommandWrapper):
         self._function(context=context, **values)
 
     def _build_options(self) -> Iterable[inspect.Parameter]:
-        own = inspect.signature(self._function).parameters
-        options = (_WAIT_OPTIONS if "wait" in own else {}) | self._shared | (_STALE_OPTIONS if "stale" in own else {})
+        parameters = inspect.signature(self._function).parameters
+        options = (
+            (_WAIT_OPTIONS if "wait" in parameters else {})
+            | self._shared
+            | (_STALE_OPTIONS if "stale" in parameters else {})
+        )
         for name, (kind, default) in options.items():
             yield inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
 

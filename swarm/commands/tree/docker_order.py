@@ -61,14 +61,14 @@ class CreateCommand(PanelCommand):
             spelling == DOCKER_GROUP_NAME or is_unambiguous_image(first) or shutil.which(first) is None
         )
         try:
-            left = super().parse_args(ctx, args)
+            remaining = super().parse_args(ctx, args)
         except click.UsageError:
             # The usage error may come from the program's own arguments; the ambiguity is the more useful error.
             if is_refused and not _has_image_or_kind(typed.values):
                 ctx.fail(format_ambiguity_error(ctx.command_path, typed))
             raise
         if _has_image_or_kind(ctx.params) or is_path(first):
-            return left
+            return remaining
         if is_refused or not ctx.params.get("name"):
             ctx.fail(format_ambiguity_error(ctx.command_path, typed))
         click.echo(
@@ -76,7 +76,7 @@ class CreateCommand(PanelCommand):
             f"use --image {shlex.quote(first)}; to run a program, put -- before its name",
             err=True,
         )
-        return left
+        return remaining
 
     def _parse_docker_style(self, ctx: click.Context, args: Sequence[str]) -> DockerStyleArguments | None:
         """Split `args` as Docker would. Return None if the flags before the first positional argument are invalid."""
@@ -86,8 +86,8 @@ class CreateCommand(PanelCommand):
             values, _, _ = parser.parse_args(args=list(args))
         except click.UsageError:
             return None
-        found = values.get("command")
-        words = list(found) if isinstance(found, tuple) else []  # Click uses its own sentinel when there are none.
+        command = values.get("command")
+        words = list(command) if isinstance(command, tuple) else []  # Click uses its own sentinel when there are none.
         return DockerStyleArguments(list(args[: len(args) - len(words)]), words, values)
 
 
@@ -127,10 +127,10 @@ def _format_command(command: str, flags: Sequence[str], words: Sequence[str]) ->
     harmless = list(takewhile(lambda word: not _is_sensitive_flag(word), words))
     if len(harmless) < len(words):  # A sensitive flag follows the image, where Docker would pass it to the program.
         words = [*harmless, "..."]
-    whole = f"{command} {shlex.join([*flags, *words])}"
-    if any(map(_is_sensitive_flag, flags)) or len(whole) > QUOTED_COMMAND_LENGTH_MAX:
-        whole = f"{command} ... {shlex.join(words)}"
-    return _truncate_text(whole, QUOTED_COMMAND_LENGTH_MAX)
+    text = f"{command} {shlex.join([*flags, *words])}"
+    if any(map(_is_sensitive_flag, flags)) or len(text) > QUOTED_COMMAND_LENGTH_MAX:
+        text = f"{command} ... {shlex.join(words)}"
+    return _truncate_text(text, QUOTED_COMMAND_LENGTH_MAX)
 
 
 def _is_sensitive_flag(word: str) -> bool:

@@ -42,7 +42,7 @@ class ExecCommand(PanelCommand):
                 takes_next = flag in with_value
             # Combined short flags such as `-itu root` take the next argument only if the flag with a value comes last.
             else:
-                valued = next((place for place, letter in enumerate(flag[1:], 1) if f"-{letter}" in with_value), 0)
+                valued = next((offset for offset, letter in enumerate(flag[1:], 1) if f"-{letter}" in with_value), 0)
                 takes_next = valued == len(flag) - 1
             index += 2 if takes_next else 1
         return min(index, len(args))

@@ -85,12 +85,12 @@ class FullHelpGroup(TyperGroup):
 
     def build_command(self, name: str) -> click.Command:
         """Return a command from `declared`, building and caching it on first use."""
-        found = self.commands.get(name)
-        if found is None:
-            found = self.commands[name] = get_command_from_info(
+        command = self.commands.get(name)
+        if command is None:
+            command = self.commands[name] = get_command_from_info(
                 self.declared[name], pretty_exceptions_short=True, rich_markup_mode=None
             )
-        return found
+        return command
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands."""
@@ -133,8 +133,8 @@ class FullHelpGroup(TyperGroup):
             from swarm.commands.tree.habits import HINTS_BY_COMMAND_GROUP
 
             habits = HINTS_BY_COMMAND_GROUP.get("" if ctx.parent is None else self.name or "", {})
-            near = get_close_matches(args[0], self.list_commands(ctx))
-            hint = f"Did you mean {', '.join(repr(name) for name in near)}?" if near else ""
+            suggestions = get_close_matches(args[0], self.list_commands(ctx))
+            hint = f"Did you mean {', '.join(repr(name) for name in suggestions)}?" if suggestions else ""
             ctx.fail(f"no such command {args[0]!r}. {habits.get(args[0], hint)}".rstrip())
         return super().resolve_command(ctx, args)
 
@@ -194,20 +194,23 @@ def explain_usage_error(error: click.UsageError) -> tuple[str, str]:
     command = error.ctx.command_path if error.ctx is not None else "swarm"
     help_hint = f"run `{command} --help` to see the available options and commands"
     if isinstance(error, click.NoSuchOption):
-        near = find_similar_options(error.option_name, _iter_option_names(error.ctx))
-        return f"no such option {error.option_name}", f"did you mean {' or '.join(near)}?" if near else help_hint
+        suggestions = find_similar_options(error.option_name, _iter_option_names(error.ctx))
+        return (
+            f"no such option {error.option_name}",
+            f"did you mean {' or '.join(suggestions)}?" if suggestions else help_hint,
+        )
     text = error.format_message()
     return text[:1].lower() + text[1:].removesuffix("."), help_hint
 
 
 def find_similar_options(option_name: str, options: Iterable[str]) -> list[str]:
     """Return the options that start with `option_name`, or else those with a similar spelling."""
-    known = list(options)
-    longer = sorted((one for one in known if one.startswith(option_name)), key=len)
+    candidates = list(options)
+    longer = sorted((option for option in candidates if option.startswith(option_name)), key=len)
     return (
         longer[:SUGGESTIONS_MAX]
         if option_name.strip("-") and longer
-        else get_close_matches(option_name, known, SUGGESTIONS_MAX)
+        else get_close_matches(option_name, candidates, SUGGESTIONS_MAX)
     )
 
 

@@ -158,8 +158,8 @@ def docker_socket(
     from swarm.commands.common.context import parse_path_flag
     from swarm.commands.docker import api_socket as socket
 
-    named = parse_path_flag("--path", path)
-    socket.serve_docker_socket(None if named is None else str(named), command or ())
+    socket_path = parse_path_flag("--path", path)
+    socket.serve_docker_socket(None if socket_path is None else str(socket_path), command or ())
 
 
 @contexts.command("ls")

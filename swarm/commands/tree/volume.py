@@ -148,7 +148,7 @@ def create(
     """Create a volume before a service uses it. Without --home, it is created where its first task runs."""
     from swarm.commands.volumes import csi, local
 
-    own = {
+    csi_options = {
         "size": size,
         "max_size": max_size,
         "scope": scope,
@@ -161,8 +161,8 @@ def create(
         "group": group,
     }
     wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age)
-    if csi.is_csi_request(driver, own, wishes != local.VolumeOptions()):
-        csi.create(context, name, driver or "", own)
+    if csi.is_csi_request(driver, csi_options, wishes != local.VolumeOptions()):
+        csi.create(context, name, driver or "", csi_options)
     else:
         local.update(context, name, wishes, may_create=True)
 

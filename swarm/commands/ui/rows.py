@@ -188,7 +188,7 @@ _TASK_TONES = {
 
 def build_task_row(view: TaskView) -> TaskRow:
     task, status = view.task, view.task.status
-    state, why = _format_enum(status.state), "" if task.reason is None else task.reason.text
+    state, reason = _format_enum(status.state), "" if task.reason is None else task.reason.text
     is_waiting = task.is_live and status.state <= TaskState.PENDING
     if not task.is_live and not status.state.is_terminal:
         state = "stopping"
@@ -203,8 +203,8 @@ def build_task_row(view: TaskView) -> TaskRow:
         revision=task.revision,
         is_live=task.is_live,
         since=(status.running_at if status.state is TaskState.RUNNING else 0.0) or status.applied_at or task.created_at,
-        note=status.error or task.wait_text or (why if is_waiting else ""),
-        why=why,
+        note=status.error or task.wait_text or (reason if is_waiting else ""),
+        why=reason,
         runs=format_image_name(view.image),
         ports=format_published_ports(status),
     )
@@ -212,14 +212,14 @@ def build_task_row(view: TaskView) -> TaskRow:
 
 def build_node_row(view: NodeView) -> NodeRow:
     node = view.node
-    found, resources = node.description, node.description.resources
+    description, resources = node.description, node.description.resources
     tone, state = _classify_node(view)
     notes = [node.status.message if node.status.state is not NodeState.READY else ""]
-    notes += [f"{kind} is not responding" for kind in found.silent]
+    notes += [f"{kind} is not responding" for kind in description.silent]
     notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,
-        name=found.hostname or node.id,
+        name=description.hostname or node.id,
         tone=tone,
         state=state,
         role="leader" if view.leader else _format_enum(node.role),

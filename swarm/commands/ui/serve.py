@@ -41,10 +41,10 @@ def serve(context: Context, port: int, open_browser: bool, service: str = "") ->
     if not 0 <= port <= 65_535:
         exit_with_usage_error(f"--port {port} is not a port: choose one from 1 to 65535, or omit it")
     context.ask(GetCluster())  # Fail on a worker before opening anything.
-    place = f"/services/{quote(context.ask(GetService(service)).service.spec.name, safe='')}" if service else ""
+    page_path = f"/services/{quote(context.ask(GetService(service)).service.spec.name, safe='')}" if service else ""
     key = SystemEntropy().bytes(ACCESS_KEY_BYTES).hex()
     try:
-        trio.run(_run_ui_server, context.socket, port, key, place, open_browser)
+        trio.run(_run_ui_server, context.socket, port, key, page_path, open_browser)
     except* KeyboardInterrupt:
         pass
     except* OSError as errors:

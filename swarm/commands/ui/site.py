@@ -64,11 +64,11 @@ class StaticFile:
 
 def load_page_files() -> dict[str, StaticFile]:
     """Load the page's files, keyed by URL path."""
-    found = {}
+    by_path = {}
     for entry in files("swarm.commands.ui").joinpath("page").iterdir():
         path = "/" if entry.name == "index.html" else f"/{entry.name}"
-        found[path] = StaticFile(CONTENT_TYPES[entry.name.rpartition(".")[2]], entry.read_bytes())
-    return found
+        by_path[path] = StaticFile(CONTENT_TYPES[entry.name.rpartition(".")[2]], entry.read_bytes())
+    return by_path
 
 
 class UiRequestHandler:
@@ -103,9 +103,9 @@ class UiRequestHandler:
             if request.method not in ("GET", "HEAD"):
                 return HttpRejection(405, f"{request.path} does not support {request.method}")
             return Response(200, (("Content-Type", file.type),), file.data)
-        found = self._routes.find(request)
+        match = self._routes.find(request)
         try:
-            return found if isinstance(found, HttpRejection) else await found.handler(found.request)
+            return match if isinstance(match, HttpRejection) else await match.handler(match.request)
         except SwarmError as error:
             return HttpRejection(503, error.text)
 
@@ -114,8 +114,8 @@ class UiRequestHandler:
 
     async def _handle_placement_explanation(self, request: HttpRequest) -> HandlerResult:
         link = await self._daemon.get_link()
-        why = await link.ask(ExplainService(request.parameters["id"]), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
-        return json_response(group_explanations(why))
+        explanation = await link.ask(ExplainService(request.parameters["id"]), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        return json_response(group_explanations(explanation))
 
     async def _handle_history(self, request: HttpRequest) -> HandlerResult:
         link = await self._daemon.get_link()
@@ -136,8 +136,8 @@ class UiRequestHandler:
         async def body() -> AsyncGenerator[bytes, None]:
             try:
                 link = await self._daemon.get_link()
-                async with link.stream(request) as inlet:
-                    async for item in inlet:
+                async with link.stream(request) as stream:
+                    async for item in stream:
                         yield _encode_json_line(build_document(item))
             except SwarmError as error:
                 yield _encode_json_line({"error": error.text})
@@ -148,8 +148,13 @@ class UiRequestHandler:
 def build_history_document(revisions: Iterable[Revision], names: Mapping[NodeId, str]) -> list[dict[str, Any]]:
     """Convert a service's revisions to JSON objects for the page, newest first."""
     return [
-        {"number": it.number, "at": it.created_at, "by": format_revision_author(names, it.author), "note": it.note}
-        for it in revisions
+        {
+            "number": revision.number,
+            "at": revision.created_at,
+            "by": format_revision_author(names, revision.author),
+            "note": revision.note,
+        }
+        for revision in revisions
     ]
 
 

@@ -74,14 +74,16 @@ def _load_replaceable_login(name: str, address: str, token: str) -> user_logins.
 def list_contexts(context: Context) -> None:
     """List the contexts configured on this host."""
     current = get_current_context()
-    known = [user_logins.load_login(name) for name in user_logins.list_contexts()]
+    logins = [user_logins.load_login(name) for name in user_logins.list_contexts()]
     rows = [(LOCAL_CONTEXT + (" *" if current == LOCAL_CONTEXT else ""), "-", "this machine's node")]
-    rows += [(each.name + (" *" if each.name == current else ""), each.user, each.managers[0]) for each in known]
+    rows += [(entry.name + (" *" if entry.name == current else ""), entry.user, entry.managers[0]) for entry in logins]
     facts = [
-        {"name": each.name, "user": each.user, "managers": each.managers, "is_chosen": each.name == current}
-        for each in known
+        {"name": entry.name, "user": entry.user, "managers": entry.managers, "is_chosen": entry.name == current}
+        for entry in logins
     ]
-    context.show(facts, [each.name for each in known], lambda: output.print_table(("CONTEXT", "USER", "MANAGER"), rows))
+    context.show(
+        facts, [entry.name for entry in logins], lambda: output.print_table(("CONTEXT", "USER", "MANAGER"), rows)
+    )
 
 
 def use_context(name: str) -> None:

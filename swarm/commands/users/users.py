@@ -29,16 +29,16 @@ def parse_role(text: str | None) -> UserRole | None:
 def parse_quota(text: str) -> Quota:
     """Parse `cpu=4,memory=8G,tasks=50`, or `none`. Raises `ValueError`."""
     parsers = {"cpu": parse.parse_cpus, "memory": parse.parse_size, "tasks": _parse_task_count}
-    found: dict[str, int] = {}
+    limits: dict[str, int] = {}
     for part in () if text.strip() == "none" else text.split(","):
         key, _, value = map(str.strip, part.partition("="))
-        if key not in parsers or key in found or not value:
+        if key not in parsers or key in limits or not value:
             raise ValueError(
                 f"{quote_input(part)} is an unknown or repeated quota; specify one or more limits, as in "
                 "cpu=4,memory=8G,tasks=50, or none"
             )
-        found[key] = parsers[key](value)
-    return Quota(found.get("cpu"), found.get("memory"), found.get("tasks"))
+        limits[key] = parsers[key](value)
+    return Quota(limits.get("cpu"), limits.get("memory"), limits.get("tasks"))
 
 
 def _parse_task_count(text: str) -> int:
@@ -91,14 +91,16 @@ def update(
     request = WriteUser(
         name, access, chosen, has_privileges, is_new=False, invites=False, quota=_parse_quota_flag(quota)
     )
-    made = _write_user(context, request)
-    context.show(made.person, [name], lambda: output.print_lines([f"{name}: {describe_permissions(made.person)}"]))
+    invitation = _write_user(context, request)
+    context.show(
+        invitation.person, [name], lambda: output.print_lines([f"{name}: {describe_permissions(invitation.person)}"])
+    )
 
 
 def _write_user(context: Context, request: WriteUser) -> Invitation:
-    made = context.ask(request)
-    output.warn(made.warnings)
-    return made
+    invitation = context.ask(request)
+    output.warn(invitation.warnings)
+    return invitation
 
 
 def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
@@ -120,14 +122,14 @@ def list_users(context: Context, now: float) -> None:
 
     keys = {"name": lambda user: [user.name], "role": lambda user: [user.access.name.lower()]}
     header = ("USER", "ROLE", "STACKS", "AGE", "NOTE")
-    people = context.ask(ListUsers())
-    listing.show_list(context, people, Listing(header, partial(map, build_row), lambda one: one.name, keys))
+    users = context.ask(ListUsers())
+    listing.show_list(context, users, Listing(header, partial(map, build_row), lambda user: user.name, keys))
 
 
 def remove(context: Context, names: Sequence[str]) -> None:
     """Remove users. Their logins are revoked immediately."""
-    gone = [person.name for person in context.ask(RemoveUsers(tuple(names)))]
-    context.show(gone, gone)
+    removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
+    context.show(removed_names, removed_names)
 
 
 def describe_permissions(user: UserView) -> str:

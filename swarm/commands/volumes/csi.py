@@ -67,8 +67,8 @@ def build_fields(volume: CsiVolume) -> Iterable[tuple[str, str]]:
     yield "Group", spec.group
     for owner in volume.owners:
         yield "Belongs to", f"{owner.service}.{owner.slot or owner.node_id}"
-    for place in volume.topologies or spec.required:
-        yield "Reached from", str(place)
+    for topology in volume.topologies or spec.required:
+        yield "Reached from", str(topology)
 
 
 def update(context: Context, name: str, availability: str, has_local_options: bool) -> None:

@@ -70,15 +70,25 @@ def fetch_directories(context: Context, view: VolumeView) -> tuple[DirectoryView
 def format_directories(directories: Sequence[DirectoryView]) -> list[str]:
     """Return the lines of a table of directories, with its header."""
     rows = [("DIRECTORY", "ROLE", "GENERATION", "RELATION", "SIZE", "LAST WRITE", "NOTE")]
-    for one in directories:
-        size = "-" if one.size_bytes is None else output.format_size(one.size_bytes)
+    for directory in directories:
+        size = "-" if directory.size_bytes is None else output.format_size(directory.size_bytes)
         notes = [
-            f"snapshot of {output.format_time(one.snapshot_at)}" if one.snapshot_at else "",
-            "being deleted" if one.deletion == DELETION_PENDING else one.deletion and f"not deleted: {one.deletion}",
+            f"snapshot of {output.format_time(directory.snapshot_at)}" if directory.snapshot_at else "",
+            "being deleted"
+            if directory.deletion == DELETION_PENDING
+            else directory.deletion and f"not deleted: {directory.deletion}",
         ]
-        written = output.format_time(one.written_at) if one.written_at else "-"
+        written = output.format_time(directory.written_at) if directory.written_at else "-"
         rows.append(
-            (one.id, one.role, str(one.generation or "-"), one.relation, size, written, "; ".join(filter(None, notes)))
+            (
+                directory.id,
+                directory.role,
+                str(directory.generation or "-"),
+                directory.relation,
+                size,
+                written,
+                "; ".join(filter(None, notes)),
+            )
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [output.sanitize("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]
@@ -109,7 +119,7 @@ def promote(
         names = [name, *(other.volume.name for other in companions)]
         _poll_until_done(lambda: _check_promotions(context, names), wait, "the promotion", name)
         view = context.ask(InspectVolume(name))
-    state = "is being promoted on" if any(home.promotion for home in view.volume.homes) else "is on"
+    state = "is being promoted on" if any(primary.promotion for primary in view.volume.homes) else "is on"
     context.show(view, [name], lambda: output.print_lines([f"{name} {state} {', '.join(view.homes)}"]))
 
 
@@ -131,13 +141,17 @@ def describe_promotion(
         yield f"Volume {name} will continue from {_describe_directory(chosen_directory, now)}."
 
     abandoned = [
-        one for one in directories if one != chosen_directory and _may_have_newer_writes(one, chosen_directory)
+        directory
+        for directory in directories
+        if directory != chosen_directory and _may_have_newer_writes(directory, chosen_directory)
     ]
-    reported = {one.node_id for one in directories if one.id == one.node}
-    unreported = [home.hostname for home in view.volume.homes if home.node_id and home.node_id not in reported]
+    reported = {directory.node_id for directory in directories if directory.id == directory.node}
+    unreported = [
+        primary.hostname for primary in view.volume.homes if primary.node_id and primary.node_id not in reported
+    ]
     if abandoned or unreported:
         yield "The volume's services will lose any write that is only in:"
-        yield from (f"  {_describe_directory(one, now)}" for one in abandoned)
+        yield from (f"  {_describe_directory(directory, now)}" for directory in abandoned)
         yield from (
             f"  any data that is still on {hostname} (the primary node, which reports no directory)"
             for hostname in unreported
@@ -146,7 +160,7 @@ def describe_promotion(
     if colocated_volumes:
         names = ", ".join(other.volume.name for other in colocated_volumes)
         yield f"These volumes are used together with this volume, and go back to the same snapshot: {names}."
-    if services := sorted({service for one in (view, *colocated_volumes) for service in one.services}):
+    if services := sorted({service for affected in (view, *colocated_volumes) for service in affected.services}):
         stays_in_place = (
             chosen_directory is not None
             and chosen_directory.id == chosen_directory.node
@@ -178,11 +192,11 @@ def _describe_directory(directory: DirectoryView, now: float) -> str:
 
 
 def _find_directory(name: str, directories: Sequence[DirectoryView], id: str) -> DirectoryView:
-    by_id = {one.id: one for one in directories}
+    by_id = {directory.id: directory for directory in directories}
     if id not in by_id:
-        known = f"choose one of {', '.join(by_id)}" if by_id else "no node has reported a directory"
+        choices = f"choose one of {', '.join(by_id)}" if by_id else "no node has reported a directory"
         exit_with_error(
-            f"volume {name} has no directory {id!r}", hint=f"{known}; `--empty` starts without data on a node"
+            f"volume {name} has no directory {id!r}", hint=f"{choices}; `--empty` starts without data on a node"
         )
     return by_id[id]
 
@@ -198,28 +212,30 @@ def _find_colocated_volumes(
         other
         for other in context.ask(ListVolumes())
         if other.volume.name != view.volume.name
-        and any((one.node_id, one.location) == replica for one in other.volume.directories)
+        and any((directory.node_id, directory.location) == replica for directory in other.volume.directories)
     ]
 
 
 def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]:
-    for home in view.volume.homes:
-        found = _send_request_or_none(context, GetNode(home.node_id)) if home.node_id else None
-        if found is not None and found.node.status.state is NodeState.DOWN and not is_fenced(found.node):
+    for primary in view.volume.homes:
+        node_view = _send_request_or_none(context, GetNode(primary.node_id)) if primary.node_id else None
+        if node_view is not None and node_view.node.status.state is NodeState.DOWN and not is_fenced(node_view.node):
             yield (
-                f"{home.hostname} is down but not fenced. If the node is only partitioned, its tasks still "
-                f"write to the old primary. Switch it off and run `swarm node fence {home.hostname}` first"
+                f"{primary.hostname} is down but not fenced. If the node is only partitioned, its tasks still "
+                f"write to the old primary. Switch it off and run `swarm node fence {primary.hostname}` first"
             )
 
 
 def _check_promotions(context: Context, names: Sequence[str]) -> str:
     """Return a description of what the promotion is waiting for, or an empty string once the promotion is complete."""
     for name in names:
-        for home in context.ask(InspectVolume(name)).volume.homes:
-            if home.promotion is not None and home.promotion.error:
-                raise _NodeOperationFailed(f"cannot promote volume {name} on {home.hostname}: {home.promotion.error}")
-            if home.promotion is not None:
-                return f"{name}: waiting for the old tasks to stop and for {home.hostname} to mark the new primary directory"
+        for primary in context.ask(InspectVolume(name)).volume.homes:
+            if primary.promotion is not None and primary.promotion.error:
+                raise _NodeOperationFailed(
+                    f"cannot promote volume {name} on {primary.hostname}: {primary.promotion.error}"
+                )
+            if primary.promotion is not None:
+                return f"{name}: waiting for the old tasks to stop and for {primary.hostname} to mark the new primary directory"
     return ""
 
 
@@ -234,15 +250,17 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *,
 
     if not (is_confirmed and context.quiet):
         # The dry run has only what the store knows. Listing the directories makes the nodes measure them.
-        measured = {(one.id, one.token): one for one in context.ask(ListVolumeDirectories(name))}
-        doomed = tuple([measured.get((one.id, one.token), one) for one in doomed])
+        measured = {
+            (directory.id, directory.token): directory for directory in context.ask(ListVolumeDirectories(name))
+        }
+        doomed = tuple([measured.get((directory.id, directory.token), directory) for directory in doomed])
         for line in format_directories(doomed):
             output.note(line)
         output.note(f"Deleting {_format_directory_count(doomed)} frees {_format_total_size(doomed)}.")
     output.warn(
-        f"{one.id} may hold data that exists nowhere else"
-        for one in doomed
-        if one.relation != INCLUDED_IN_PRIMARY_RELATION
+        f"{directory.id} may hold data that exists nowhere else"
+        for directory in doomed
+        if directory.relation != INCLUDED_IN_PRIMARY_RELATION
     )
     _confirm_or_exit("Delete permanently?", is_confirmed)
 
@@ -251,7 +269,11 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *,
     if not wait.detach:
         _poll_until_done(lambda: _check_deletions(context, name, doomed), wait, "the deletion", name)
     verb = "deleting" if wait.detach else "deleted"
-    context.show(doomed, [one.id for one in doomed], lambda: output.print_lines(f"{verb} {one.id}" for one in doomed))
+    context.show(
+        doomed,
+        [directory.id for directory in doomed],
+        lambda: output.print_lines(f"{verb} {directory.id}" for directory in doomed),
+    )
 
 
 def _format_directory_count(directories: Sequence[DirectoryView]) -> str:
@@ -259,7 +281,7 @@ def _format_directory_count(directories: Sequence[DirectoryView]) -> str:
 
 
 def _format_total_size(directories: Sequence[DirectoryView]) -> str:
-    sizes = [one.size_bytes for one in directories if one.size_bytes is not None]
+    sizes = [directory.size_bytes for directory in directories if directory.size_bytes is not None]
     if not sizes:
         return "an unknown amount of disk space"
     # Replicas share unchanged files by hard links, so a sum can be too high.
@@ -273,19 +295,22 @@ def _check_deletions(context: Context, name: str, directories: Sequence[Director
     """Return a description of what the deletion is waiting for, or an empty string once the deletion is complete."""
     # Listing directories makes the nodes measure them, so poll the stored volume for as long as it has the answer.
     view = _send_request_or_none(context, InspectVolume(name))
-    pending = set() if view is None else {one.node_id for one in view.volume.deletions if not one.error}
-    waiting = [one for one in directories if one.node_id in pending]
+    pending = set() if view is None else {deletion.node_id for deletion in view.volume.deletions if not deletion.error}
+    waiting = [directory for directory in directories if directory.node_id in pending]
     if not waiting:
-        wanted = {(one.id, one.token) for one in directories}
+        requested = {(directory.id, directory.token) for directory in directories}
         listed = _send_request_or_none(context, ListVolumeDirectories(name)) or ()
-        left = [one for one in listed if (one.id, one.token) in wanted]
-        waiting = [one for one in left if one.deletion == DELETION_PENDING]
-        if left and not waiting:
+        remaining = [directory for directory in listed if (directory.id, directory.token) in requested]
+        waiting = [directory for directory in remaining if directory.deletion == DELETION_PENDING]
+        if remaining and not waiting:
             raise _NodeOperationFailed(
-                "; ".join(f"{one.id} was not deleted: {one.deletion or 'the request was dropped'}" for one in left)
+                "; ".join(
+                    f"{directory.id} was not deleted: {directory.deletion or 'the request was dropped'}"
+                    for directory in remaining
+                )
             )
     return (
-        f"{name}: waiting for {', '.join(sorted({one.node for one in waiting}))} to delete the directories"
+        f"{name}: waiting for {', '.join(sorted({directory.node for directory in waiting}))} to delete the directories"
         if waiting
         else ""
     )

@@ -69,13 +69,13 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
 
 def _format_replicas(view: VolumeView, now: float) -> str:
     """Format the nodes and ages of a volume's replicas, as in `w2, 3 min old`."""
-    kept = [f"{copy.hostname}, {output.format_age(now, copy.at)} old" for copy in view.volume.copies.kept]
+    parts = [f"{copy.hostname}, {output.format_age(now, copy.at)} old" for copy in view.volume.copies.kept]
     round = view.volume.copies.round
-    if kept and round is not None and round.error and now > round.began_at + COPY_ERROR_GRACE_S:
-        kept.append(f"the next copy is failing: see `swarm volume inspect {view.volume.name}`")
-    if not kept and view.volume.copies.rule.count:
-        kept = [view.trouble or "the first copy is in progress"]
-    return "; ".join(kept)
+    if parts and round is not None and round.error and now > round.began_at + COPY_ERROR_GRACE_S:
+        parts.append(f"the next copy is failing: see `swarm volume inspect {view.volume.name}`")
+    if not parts and view.volume.copies.rule.count:
+        parts = [view.trouble or "the first copy is in progress"]
+    return "; ".join(parts)
 
 
 def describe_node_volumes(context: Context, node: str, now: float) -> list[str]:
@@ -83,7 +83,7 @@ def describe_node_volumes(context: Context, node: str, now: float) -> list[str]:
     return [
         f"volume {view.volume.name} ({f'newest copy: {_format_replicas(view, now)}' if view.volume.copies.kept else 'no copy'})"
         for view in context.ask(ListVolumes())
-        if [home.node_id for home in view.volume.homes] == [node]
+        if [primary.node_id for primary in view.volume.homes] == [node]
     ]
 
 
@@ -93,16 +93,16 @@ def _get_volume_name(view: VolumeView) -> str:
 
 FILTER_KEYS: dict[str, Callable[[VolumeView], Iterable[str]]] = {
     "name": lambda view: [view.volume.name],
-    "node": lambda view: [home.hostname for home in view.volume.homes],
+    "node": lambda view: [primary.hostname for primary in view.volume.homes],
     "service": lambda view: view.services,
 }
 
 
 def inspect(context: Context, names: Sequence[str], now: float) -> None:
     views = [context.ask(InspectVolume(name)) for name in names]
-    found = [(view, None if context.quiet else fetch_directories(context, view)) for view in views]
-    documents = [output.to_json(view) | {"directories": output.to_json(directories)} for view, directories in found]
-    context.show(documents, map(_get_volume_name, views), lambda: _print_volumes(found, now))
+    volumes = [(view, None if context.quiet else fetch_directories(context, view)) for view in views]
+    documents = [output.to_json(view) | {"directories": output.to_json(directories)} for view, directories in volumes]
+    context.show(documents, map(_get_volume_name, views), lambda: _print_volumes(volumes, now))
 
 
 def _print_volumes(volumes: Iterable[tuple[VolumeView, Sequence[DirectoryView] | None]], now: float) -> None:
@@ -116,8 +116,8 @@ def _print_volumes(volumes: Iterable[tuple[VolumeView, Sequence[DirectoryView] |
 
 def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     yield "Name", view.volume.name
-    for home in view.homes:
-        yield "On", home
+    for primary in view.homes:
+        yield "On", primary
     yield "Problem", view.problem
     yield "Remedy", view.remedy
     yield "Moving", view.move
@@ -225,18 +225,18 @@ def _find_move_target(volume: Volume) -> NodeId | None:
         return volume.move.target
     if volume.copies.recovery is not None:
         return volume.copies.recovery.node_id
-    return next((home.node_id for home in volume.homes if home.promotion is not None), None)
+    return next((primary.node_id for primary in volume.homes if primary.promotion is not None), None)
 
 
 def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId, wait: WaitOptions) -> VolumeView:
-    name, earlier_failure, shown = view.volume.name, view.volume.move_failure, ""
+    name, earlier_failure, last_step = view.volume.name, view.volume.move_failure, ""
     hint = f"run `swarm volume inspect {name}` to see the progress"
     # A drain may start the next attempt between two polls, so a new failure stops the wait even if a move is in progress.
     while _find_move_target(view.volume) == target and view.volume.move_failure in (None, earlier_failure):
         step = view.move or f"to {node}: {_describe_primary_switch(view.volume)}"
-        if step != shown and not context.quiet:
+        if step != last_step and not context.quiet:
             output.note(f"{name} moves {step}")
-            shown = step
+            last_step = step
         if wait.get_remaining_s() == 0:
             exit_with_error(f"{name} is still moving {step}", ExitCode.NOT_CONVERGED, hint)
         sleep_blocking(POLL_INTERVAL_S)
@@ -250,7 +250,7 @@ def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId
 def _count_running_tasks(context: Context, services: Collection[str]) -> dict[str, int]:
     """Return the number of running tasks of each of these services, except jobs."""
     views = context.ask(ListServices()) if services else ()
-    specs = [(one.service.spec, one.running) for one in views]
+    specs = [(view.service.spec, view.running) for view in views]
     return {
         spec.name: running for spec, running in specs if spec.name in services and isinstance(spec.mode, Replicated)
     }
@@ -284,17 +284,17 @@ def _explain_failed_move(view: VolumeView, earlier_failure: VolumeMoveFailure | 
 def _describe_primary_switch(volume: Volume) -> str:
     if (recovery := volume.copies.recovery) is not None:
         return ", ".join(filter(None, ("starting from its copy", recovery.error)))
-    errors = [home.promotion.error for home in volume.homes if home.promotion is not None]
+    errors = [primary.promotion.error for primary in volume.homes if primary.promotion is not None]
     return ", ".join(filter(None, ("marking the new primary", *errors)))
 
 
 def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
     """Remove the given volumes from the cluster atomically: either all of them or none."""
     views = context.ask(RemoveVolumes(tuple(names), force))
-    for view in [one for one in views if one.made is None]:
-        for home in view.homes:
+    for view in [view for view in views if view.made is None]:
+        for primary in view.homes:
             output.note(
-                f"the data stays on {home}: to delete it, run `docker volume rm {view.volume.name}` on that node"
+                f"the data stays on {primary}: to delete it, run `docker volume rm {view.volume.name}` on that node"
             )
-    gone = list(map(_get_volume_name, views))
-    context.show(views, gone)
+    removed_names = list(map(_get_volume_name, views))
+    context.show(views, removed_names)

@@ -30,8 +30,8 @@ def coerce_like_compose(text: str) -> str:
         return "a date with its time"
     digits = text.replace("_", "")
     if _INTEGER_PATTERN.match(digits):
-        found = _parse_integer(digits)
-        return text if text == "-0" else str(found) if abs(found) < 1 << 64 else _format_float(float(found))
+        integer = _parse_integer(digits)
+        return text if text == "-0" else str(integer) if abs(integer) < 1 << 64 else _format_float(float(integer))
     return _format_float(float(digits)) if _FLOAT_PATTERN.match(digits) and abs(float(digits)) != float("inf") else text
 
 

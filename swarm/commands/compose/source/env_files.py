@@ -41,30 +41,30 @@ def parse_env_file(
     Single-quoted values are not interpolated. A name without a value is looked up in the same places and omitted if it
     is not found.
     """
-    found: dict[str, str] = {}
-    known = ChainMap(dict(values), found, dict(earlier_variables or {}))
+    variables: dict[str, str] = {}
+    scope = ChainMap(dict(values), variables, dict(earlier_variables or {}))
     # Limit the total size: lines that refer to earlier lines can grow exponentially.
-    left = TOTAL_CHARACTERS_MAX
+    remaining = TOTAL_CHARACTERS_MAX
     for name, value, is_literal, position in _iter_entries(text, file):
         if value is None:
-            if name in known:
-                found[name] = known[name]
+            if name in scope:
+                variables[name] = scope[name]
             continue
         if not is_literal:
             try:
-                value = interpolate(value, known, on_unset)
+                value = interpolate(value, scope, on_unset)
             except ValueError as error:
                 raise ValueError(f"{_format_location(text, file, position)}: {error}") from None
-        left -= len(value)
-        if left < 0:
+        remaining -= len(value)
+        if remaining < 0:
             raise ValueError(f"{_format_location(text, file, position)}: {_TOO_LARGE_MESSAGE}")
-        found[name] = value
-    return found
+        variables[name] = value
+    return variables
 
 
 def parse_raw_env_file(text: str, file: str, values: Mapping[str, str]) -> dict[str, str]:
     """Return the variables of an env file whose values are taken literally, including quotes, dollar signs and spaces."""
-    found: dict[str, str] = {}
+    variables: dict[str, str] = {}
     for number, line in enumerate(text.removeprefix("\ufeff").split("\n"), 1):
         entry = line.removesuffix("\r").lstrip()
         if not entry or entry.startswith("#"):
@@ -73,8 +73,8 @@ def parse_raw_env_file(text: str, file: str, values: Mapping[str, str]) -> dict[
         if name.split() != [name]:
             raise ValueError(f"{file}:{number}: expected NAME=VALUE")
         if equals or name in values:
-            found[name] = value if equals else values[name]
-    return found
+            variables[name] = value if equals else values[name]
+    return variables
 
 
 def _iter_entries(text: str, file: str) -> Iterator[tuple[str, str | None, bool, int]]:
@@ -86,8 +86,8 @@ def _iter_entries(text: str, file: str) -> Iterator[tuple[str, str | None, bool,
         entry = _ENTRY_PATTERN.match(text, position)
         if entry is None:
             raise ValueError(f"{_format_location(text, file, position)}: expected NAME=VALUE")
-        name, at = entry["name"], entry.end()
-        quoted = _QUOTED_VALUE_PATTERN.match(text, at) if entry["sign"] else None
+        name, cursor = entry["name"], entry.end()
+        quoted = _QUOTED_VALUE_PATTERN.match(text, cursor) if entry["sign"] else None
         if quoted is not None:
             is_literal = quoted["double"] is None
             value = _ESCAPE_PATTERN.sub(
@@ -95,16 +95,16 @@ def _iter_entries(text: str, file: str) -> Iterator[tuple[str, str | None, bool,
                 quoted["single"] if is_literal else quoted["double"],
             )
             yield name, value, is_literal, position
-            at = quoted.end()
-        elif text[at : at + 1] in ("'", '"'):
+            cursor = quoted.end()
+        elif text[cursor : cursor + 1] in ("'", '"'):
             raise ValueError(f"{_format_location(text, file, position)}: the closing quote is missing")
         elif entry["sign"]:
-            end = _find_line_end(text, at)
-            yield name, text[at:end].partition(" #")[0].rstrip(), False, position
-            at = end
+            end = _find_line_end(text, cursor)
+            yield name, text[cursor:end].partition(" #")[0].rstrip(), False, position
+            cursor = end
         else:
             yield name, None, False, position
-        position = at
+        position = cursor
 
 
 def _unescape_single_quoted(escape: re.Match[str]) -> str:
@@ -119,8 +119,8 @@ def _unescape_double_quoted(escape: re.Match[str]) -> str:
 
 
 def _skip_blanks(text: str, position: int) -> int:
-    found = _BLANKS_AND_COMMENTS_PATTERN.match(text, position)
-    return found.end() if found else position
+    match = _BLANKS_AND_COMMENTS_PATTERN.match(text, position)
+    return match.end() if match else position
 
 
 def _format_location(text: str, file: str, position: int) -> str:
@@ -128,5 +128,5 @@ def _format_location(text: str, file: str, position: int) -> str:
 
 
 def _find_line_end(text: str, position: int) -> int:
-    found = text.find("\n", position)
-    return len(text) if found < 0 else found
+    index = text.find("\n", position)
+    return len(text) if index < 0 else index

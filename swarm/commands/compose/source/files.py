@@ -95,12 +95,13 @@ class _ComposeLoader:
 
     def _parse_documents(self, source: ComposeFile, environment: Mapping[str, str]) -> list[Value]:
         try:
-            found = parse_documents(source.text, source.name)
+            documents = parse_documents(source.text, source.name)
         except ComposeError as error:
             self.problems.extend(error.problems)
             return []
         return [
-            interpolate_tree(document, environment, self._record_unset_variable, self.problems) for document in found
+            interpolate_tree(document, environment, self._record_unset_variable, self.problems)
+            for document in documents
         ]
 
     def _record_unset_variable(self, name: str) -> None:
@@ -143,10 +144,10 @@ class _ComposeLoader:
             if paths[0] in include_chain:
                 self._record_error(item, f"include: {paths[0]} includes itself")
                 continue
-            found = self._load_include(entry, paths, source, environment, (*include_chain, paths[0]))
+            included_tree = self._load_include(entry, paths, source, environment, (*include_chain, paths[0]))
             sections = (
-                {key: value for key, value in found.items() if key in _TOP_LEVEL_SECTIONS}
-                if isinstance(found, dict)
+                {key: value for key, value in included_tree.items() if key in _TOP_LEVEL_SECTIONS}
+                if isinstance(included_tree, dict)
                 else None
             )
             tree = merge_values(apply_merge_tags(sections, tree), tree)
@@ -163,8 +164,8 @@ class _ComposeLoader:
         """Load the files of one `include` entry, and return them as a tree with absolute paths. Each entry has its own
         base directory and variables.
         """
-        named = _list_source_texts(entry.get(SourceText("project_directory")))
-        directory = make_absolute(named[0], source.directory, environment) if named else dirname(paths[0])
+        project_dirs = _list_source_texts(entry.get(SourceText("project_directory")))
+        directory = make_absolute(project_dirs[0], source.directory, environment) if project_dirs else dirname(paths[0])
         variables = environment
         for file in _list_source_texts(entry.get(SourceText("env_file"))):
             if file != "/dev/null":
@@ -173,9 +174,9 @@ class _ComposeLoader:
             variables = self.load_env_file(variables, join(directory, ENVIRONMENT_FILE), is_required=False)
         tree: Value = None
         for path in paths:
-            found = self._open_file(path, entry.get(SourceText("path")))
-            if found is not None:
-                tree = self.merge_file(tree, ComposeFile(path, found.text, directory), variables, include_chain)
+            opened = self._open_file(path, entry.get(SourceText("path")))
+            if opened is not None:
+                tree = self.merge_file(tree, ComposeFile(path, opened.text, directory), variables, include_chain)
         return _resolve_bare_variables(resolve_paths(tree, directory, environment), variables)
 
     # --- extends ---------------------------------------------------------------------------------------------------
@@ -185,8 +186,8 @@ class _ComposeLoader:
         if not isinstance(tree, dict) or not isinstance(services, dict):
             return tree
         done: dict[str, Value] = {}
-        found = {name: self._extend_service(name, services, source, environment, done, ()) for name in services}
-        return {**tree, SourceText("services"): found}
+        extended = {name: self._extend_service(name, services, source, environment, done, ()) for name in services}
+        return {**tree, SourceText("services"): extended}
 
     def _extend_service(
         self,
@@ -207,32 +208,32 @@ class _ComposeLoader:
         if not isinstance(service, dict) or service.get(SourceText("extends")) is None:
             return service
         extends = service[SourceText("extends")]
-        own = {key: value for key, value in service.items() if key != "extends"}
+        overrides = {key: value for key, value in service.items() if key != "extends"}
         entry = extends if isinstance(extends, dict) else {SourceText("service"): extends}
-        wanted, file = entry.get(SourceText("service")), entry.get(SourceText("file"))
+        base_name, file = entry.get(SourceText("service")), entry.get(SourceText("file"))
         if (
-            not isinstance(wanted, SourceText)
+            not isinstance(base_name, SourceText)
             or not isinstance(file, SourceText | None)
             or set(entry) - {"service", "file"}
         ):
             self._record_error(
                 extends, f"services.{name}.extends: expected a service name, or a mapping with service and file"
             )
-            return own
+            return overrides
         if (source.name, name) in extends_chain:
             self._record_error(extends, f"services.{name}.extends: the service extends itself")
-            return own
+            return overrides
         extends_chain = (*extends_chain, (source.name, name))
         if file:
             base = self._load_base_service(
-                wanted, make_absolute(file, source.directory, environment), environment, extends_chain
+                base_name, make_absolute(file, source.directory, environment), environment, extends_chain
             )
-        elif wanted in services:
-            base = self._extend_service(wanted, services, source, environment, resolved, extends_chain)
+        elif base_name in services:
+            base = self._extend_service(base_name, services, source, environment, resolved, extends_chain)
         else:
-            self._record_error(extends, f"services.{name}.extends: there is no service {wanted} in {source.name}")
-            return own
-        resolved[name] = merge_values(apply_merge_tags(finalize_merge(base), own), own)
+            self._record_error(extends, f"services.{name}.extends: there is no service {base_name} in {source.name}")
+            return overrides
+        resolved[name] = merge_values(apply_merge_tags(finalize_merge(base), overrides), overrides)
         return resolved[name]
 
     def _load_base_service(
@@ -256,8 +257,8 @@ class _ComposeLoader:
         service = self._extend_service(service_name, services, source, environment, {}, extends_chain)
         moved = resolve_paths({SourceText("services"): {service_name: service}}, source.directory, environment)
         assert isinstance(moved, dict)
-        found = moved[SourceText("services")]
-        return found[service_name] if isinstance(found, dict) else None
+        moved_services = moved[SourceText("services")]
+        return moved_services[service_name] if isinstance(moved_services, dict) else None
 
 
 def _list_source_texts(value: Value) -> list[SourceText]:
@@ -269,7 +270,7 @@ def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
     services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
     if not isinstance(tree, dict) or not isinstance(services, dict):
         return tree
-    found = {}
+    resolved = {}
     for name, service in services.items():
         given = service.get(SourceText("environment")) if isinstance(service, dict) else None
         if isinstance(service, dict) and isinstance(given, list):
@@ -280,5 +281,5 @@ def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
                 for item in given
             ]
             service = {**service, SourceText("environment"): given}
-        found[name] = service
-    return {**tree, SourceText("services"): found}
+        resolved[name] = service
+    return {**tree, SourceText("services"): resolved}

@@ -44,14 +44,14 @@ def merge_values(base: Value, override: Value, key: str = "") -> Value:
     if isinstance(base, dict) and isinstance(override, dict):
         if key == "logging" and None is not override.get(_DRIVER_KEY) != base.get(_DRIVER_KEY) is not None:
             return override  # The driver changed, so the old driver's options no longer apply.
-        found = dict(base)
+        merged = dict(base)
         for name, value in override.items():
-            found[name] = (
+            merged[name] = (
                 merge_values(base.get(name), value, name)
                 if value is not None or key not in MAPPING_OR_LIST_KEYS
                 else None
             )
-        return found
+        return merged
     if isinstance(base, list) and isinstance(override, list):
         return _deduplicate([*base, *override], key)
     return override
@@ -86,23 +86,23 @@ def _deduplicate(items: list[Value], key: str) -> list[Value]:
     item's position.
     """
     name_of = _MERGE_KEY_GETTERS.get(key)
-    found: dict[object, Value] = {}
-    for at, item in enumerate(items):
+    unique: dict[object, Value] = {}
+    for index, item in enumerate(items):
         name = name_of(item) if name_of else item if isinstance(item, SourceText) else None
-        found[at if name is None else name] = item
-    return list(found.values())
+        unique[index if name is None else name] = item
+    return list(unique.values())
 
 
 def _convert_to_mapping(value: Value) -> Value:
     if not isinstance(value, list):
         return value
-    found: dict[SourceText, Value] = {}
+    mapping: dict[SourceText, Value] = {}
     for item in value:
         if not isinstance(item, SourceText):
             return value  # Invalid; reported later, when the value is parsed.
         name, given, text = item.partition("=")
-        found[item.replace_text(name)] = SourceText(text, item.place, is_plain=False) if given else None
-    return found
+        mapping[item.replace_text(name)] = SourceText(text, item.place, is_plain=False) if given else None
+    return mapping
 
 
 def _convert_to_list(value: Value) -> Value:
@@ -147,8 +147,8 @@ def _get_volume_key(value: Value) -> _MergeKey:
 
 def _get_file_key(value: Value, directory: str) -> _MergeKey:
     """Return the path of a secret or config in the container. A relative target is resolved against `directory`."""
-    found = (value.get(SourceText("target")) or value.get(SourceText("source"))) if isinstance(value, dict) else value
-    return (join(directory, found),) if isinstance(found, SourceText) else None
+    path = (value.get(SourceText("target")) or value.get(SourceText("source"))) if isinstance(value, dict) else value
+    return (join(directory, path),) if isinstance(path, SourceText) else None
 
 
 def _get_device_key(value: Value) -> _MergeKey:

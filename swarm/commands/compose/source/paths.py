@@ -29,21 +29,21 @@ def resolve_paths(tree: Value, directory: str, environment: Mapping[str, str]) -
 
     if not isinstance(tree, dict):
         return tree
-    found = _transform_value_at_key(
+    resolved = _transform_value_at_key(
         tree,
         "services",
         lambda services: _map_values(services, lambda service: _resolve_service_paths(service, resolve_path)),
     )
     for kind in ("secrets", "configs"):
-        found = _transform_value_at_key(
-            found,
+        resolved = _transform_value_at_key(
+            resolved,
             kind,
             lambda files: _map_values(
                 files, lambda file: _transform_value_at_key(file, "file", _make_scalar_path_resolver(resolve_path))
             ),
         )
     return _transform_value_at_key(
-        found,
+        resolved,
         "volumes",
         lambda volumes: _map_values(
             volumes, lambda volume: _transform_value_at_key(volume, "driver_opts", _make_device_resolver(resolve_path))

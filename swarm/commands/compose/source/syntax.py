@@ -102,13 +102,13 @@ class _TreeBuilder:
         return value, tag
 
     def _resolve_alias(self, event: yaml.AliasEvent, depth: int) -> Value:
-        found = self._anchors.get(event.anchor or "")
-        if found is None:
+        anchored = self._anchors.get(event.anchor or "")
+        if anchored is None:
             self._raise_compose_error(event, f"the anchor &{event.anchor} is not defined before this alias")
-        self._values += found.values
-        self._count_characters(event, found.characters)
-        self._check_depth(event, depth + found.height)
-        return found.value
+        self._values += anchored.values
+        self._count_characters(event, anchored.characters)
+        self._check_depth(event, depth + anchored.height)
+        return anchored.value
 
     def _read_content(self, event: yaml.NodeEvent, depth: int) -> Value:
         if isinstance(event, yaml.ScalarEvent):
@@ -135,20 +135,20 @@ class _TreeBuilder:
         return SourceText(event.value, self._format_location(event), is_plain)
 
     def _read_sequence(self, depth: int) -> list[Value]:
-        found = []
+        items = []
         for event in self._events:
             if isinstance(event, yaml.SequenceEndEvent):
                 break
             value, tag = self._read_value(event, depth + 1)
             if tag is not MergeTag.RESET:
-                found.append(value)
-        return found
+                items.append(value)
+        return items
 
     def _read_mapping(self, depth: int) -> dict[SourceText, Value]:
         """Read a YAML mapping, including the keys merged in with `<<`. The mapping's own keys take precedence over
         merged keys, and earlier merge sources take precedence over later sources.
         """
-        own: dict[SourceText, Value] = {}
+        explicit: dict[SourceText, Value] = {}
         merged: dict[SourceText, Value] = {}
         for event in self._events:
             if isinstance(event, yaml.MappingEndEvent):
@@ -158,18 +158,20 @@ class _TreeBuilder:
             key = self._make_text(event)
             value, tag = self._read_value(next(self._events), depth + 1)
             if key == _YAML_MERGE_KEY and event.implicit[0]:
-                found: dict[SourceText, Value] = {}
+                inherited: dict[SourceText, Value] = {}
                 for source in reversed(value) if isinstance(value, list) else [value]:
                     if not isinstance(source, dict):
                         self._raise_compose_error(event, "<< requires a mapping or a list of mappings")
-                    found.update(source)
-                merged = {**found, **merged}
+                    inherited.update(source)
+                merged = {**inherited, **merged}
                 continue
-            if key in own:
+            if key in explicit:
                 self._raise_compose_error(event, f"{key} is given twice")
             key.tag = tag
-            own[key] = value
-        return {**{key: value for key, value in merged.items() if key not in own}, **own} if merged else own
+            explicit[key] = value
+        return (
+            {**{key: value for key, value in merged.items() if key not in explicit}, **explicit} if merged else explicit
+        )
 
     def _count_characters(self, event: yaml.Event, characters: int) -> None:
         self._characters += characters

@@ -40,9 +40,9 @@ class SourceText(str):
 
     def __new__(cls, text: str, place: str = "", is_plain: bool = True) -> SourceText:
         """Create the text with its location in the file."""
-        made = super().__new__(cls, text)
-        made.place, made.is_plain = place, is_plain
-        return made
+        self = super().__new__(cls, text)
+        self.place, self.is_plain = place, is_plain
+        return self
 
     def replace_text(self, text: str) -> SourceText:
         """Return `text` with this text's location and quoting."""
@@ -63,8 +63,8 @@ class ComposeError(Exception):
 
 
 def _parse_location(problem: str) -> tuple[str, int]:
-    found = re.match(r"(.*?):(\d+): ", problem)
-    return (found[1], int(found[2])) if found else ("", 0)
+    match = re.match(r"(.*?):(\d+): ", problem)
+    return (match[1], int(match[2])) if match else ("", 0)
 
 
 def shorten_message(text: str) -> str:

@@ -35,26 +35,26 @@ def interpolate(text: str, values: Mapping[str, str], on_unset: UnsetVariableCal
     position = size = 0
     while (dollar := text.find("$", position)) >= 0:
         parts.append(text[position:dollar])
-        found = _VARIABLE_PATTERN.match(text, dollar)
+        match = _VARIABLE_PATTERN.match(text, dollar)
         if depth > NESTING_DEPTH_MAX:
             raise ValueError(f"more than {NESTING_DEPTH_MAX} variables are nested")
-        if found is None:
+        if match is None:
             if text.startswith("{", dollar + 1):
                 raise ValueError("invalid variable reference: write ${NAME}, or $$ for a literal $")
             parts.append("$")
             position = dollar + 1
             continue
-        position = found.end()
-        if found["dollar"]:
+        position = match.end()
+        if match["dollar"]:
             parts.append("$")
-        elif found["name"]:
-            parts.append(_look_up_variable(found["name"], values, on_unset))
+        elif match["name"]:
+            parts.append(_look_up_variable(match["name"], values, on_unset))
         else:
             end = _find_closing_brace(text, position)
             rest = text[position:end]
-            if rest and not found["rule"]:
-                raise ValueError(f"${{{found['braced']} ...}} is not a variable: write ${{NAME}} or ${{NAME:-default}}")
-            parts.append(_expand_braced_variable(found["braced"], found["rule"] or "", rest, values, on_unset, depth))
+            if rest and not match["rule"]:
+                raise ValueError(f"${{{match['braced']} ...}} is not a variable: write ${{NAME}} or ${{NAME:-default}}")
+            parts.append(_expand_braced_variable(match["braced"], match["rule"] or "", rest, values, on_unset, depth))
             position = end + 1
         size += len(parts[-1])
         if size > TOTAL_CHARACTERS_MAX:
@@ -72,10 +72,10 @@ def _find_closing_brace(text: str, position: int) -> int:
     as `{{.Task.Slot}}` are skipped.
     """
     depth = 1
-    for found in _BRACE_PATTERN.finditer(text, position):
-        depth += {"${": 1, "}": -1}.get(found[0], 0)
+    for match in _BRACE_PATTERN.finditer(text, position):
+        depth += {"${": 1, "}": -1}.get(match[0], 0)
         if not depth:
-            return found.start()
+            return match.start()
     raise ValueError("a closing brace is missing")
 
 
@@ -118,18 +118,18 @@ def interpolate_tree(
     def expand(text: SourceText) -> str:
         nonlocal left
         try:
-            found = interpolate(text, values, on_unset)
+            expanded = interpolate(text, values, on_unset)
         except ValueError as error:
             problems.append(f"{text.place}: {error}")
             return text
-        if found == text:
+        if expanded == text:
             return text
-        if not is_valid_utf8(found):
+        if not is_valid_utf8(expanded):
             problems.append(f"{text.place}: a variable in this value is {NOT_UTF8_MESSAGE}")
-        left -= len(found)
+        left -= len(expanded)
         if left < 0:
             raise ComposeError([f"{text.place}: {_TOO_LARGE_MESSAGE}"])
-        return found
+        return expanded
 
     return map_string_values(value, expand)
 
