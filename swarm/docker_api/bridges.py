@@ -74,7 +74,7 @@ def translate_filters(filters: Mapping[str, Collection[str]], bridges: Bridges) 
 
     The original network names are kept, because they may also refer to the engine's own networks.
     """
-    found = {key: dict.fromkeys(values, True) for key, values in filters.items()}
-    for who in filters.get("network", ()):
-        found["network"].update({bridge.name: True for bridge in bridges.values() if bridge.matches(who)})
-    return found
+    translated = {key: dict.fromkeys(values, True) for key, values in filters.items()}
+    for name_or_id in filters.get("network", ()):
+        translated["network"].update({bridge.name: True for bridge in bridges.values() if bridge.matches(name_or_id)})
+    return translated

@@ -126,7 +126,7 @@ CLUSTER_SETTINGS_SECTION = SectionConverter(
 
 def render_cluster(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
     """Return the cluster as Docker API JSON. Join tokens are included only for `GET /swarm`."""
-    shown = {
+    result = {
         **render_object_meta(cluster.id, cluster.version, cluster.created_at, cluster.created_at),
         "Spec": {
             **CLUSTER_SETTINGS_SECTION.show_fields(cluster.settings, _PLACEHOLDER_NAME_TRANSLATOR),
@@ -139,8 +139,8 @@ def render_cluster(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
         "DataPathPort": cluster.settings.data_path_port or VXLAN_PORT,
     }
     if with_tokens:
-        shown["JoinTokens"] = {"Worker": cluster.tokens.worker, "Manager": cluster.tokens.manager}
-    return shown
+        result["JoinTokens"] = {"Worker": cluster.tokens.worker, "Manager": cluster.tokens.manager}
+    return result
 
 
 @lru_cache(maxsize=4)
@@ -159,8 +159,8 @@ def render_tls_info(root_pem: bytes) -> dict[str, str]:
 
 def parse_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSettings:
     """Parse the settings that a client sent and merge them into the current ones. Raises INVALID."""
-    found: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _PLACEHOLDER_NAME_TRANSLATOR)
-    return found
+    settings: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _PLACEHOLDER_NAME_TRANSLATOR)
+    return settings
 
 
 # --- the root certificate that `docker swarm ca --rotate` and `docker swarm init` send among the settings ------------
@@ -183,15 +183,15 @@ def parse_root_ca(settings: JsonField) -> RequestedRootCa:
     """
     sent = settings.fields()["CAConfig"].fields()
     certificate, key = sent["SigningCACert"], sent["SigningCAKey"]
-    external = [one.fields() for one in sent["ExternalCAs"].items()]
+    external = [ca.fields() for ca in sent["ExternalCAs"].items()]
     if certificate.is_empty:
-        certificate = next((one["CACert"] for one in external if not one["CACert"].is_empty), certificate)
+        certificate = next((ca["CACert"] for ca in external if not ca["CACert"].is_empty), certificate)
     if certificate.is_empty and (external or not key.is_empty):
         certificate.refuse(
             "the root certificate is missing; specify it with `docker swarm ca --rotate --ca-cert FILE`, or add "
             "`cacert=FILE` to the `--external-ca` option of `docker swarm init`"
         )
-    signers = tuple([_parse_external_ca(one, certificate) for one in external])
+    signers = tuple([_parse_external_ca(ca, certificate) for ca in external])
     return RequestedRootCa(certificate.text().encode(), key.text().encode(), signers)
 
 

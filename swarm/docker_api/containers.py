@@ -67,7 +67,7 @@ def render_containers(
             "State": state,
             "Status": f"Up {since}" if is_running else f"Exited ({status.exit_code or 0}) {since} ago",
             "HostConfig": {"NetworkMode": "default"},
-            "NetworkSettings": {"Networks": {place.network: {} for place in status.addresses}},
+            "NetworkSettings": {"Networks": {address.network: {} for address in status.addresses}},
             "Mounts": [],
         }
 

@@ -31,7 +31,7 @@ def render_volume(volume: CsiVolume) -> dict[str, Any]:
     about: dict[str, Any] = {
         **render_object_meta(volume.number, volume.version, volume.created_at, volume.created_at),
         "Spec": _render_volume_spec(spec),
-        "PublishStatus": [{"NodeID": one.node_id, "State": _PUBLISH_STATES[one.step]} for one in volume.claims],
+        "PublishStatus": [{"NodeID": claim.node_id, "State": _PUBLISH_STATES[claim.step]} for claim in volume.claims],
     }
     if volume.handle:
         about["Info"] = {
@@ -71,7 +71,7 @@ def _render_volume_spec(spec: CsiVolumeSpec) -> dict[str, Any]:
 
 
 def _render_topologies(topologies: tuple[Topology, ...]) -> list[dict[str, Any]]:
-    return [{"Segments": dict(place.segments)} for place in topologies]
+    return [{"Segments": dict(topology.segments)} for topology in topologies]
 
 
 # --- parsing -------------------------------------------------------------------------------------------------------
@@ -79,15 +79,18 @@ def parse_volume_spec(body: object) -> CsiVolumeSpec:
     """Parse a request to create a CSI volume. Raises INVALID for unsupported settings."""
     fields = JsonField(body).fields()
     fields.refuse_unknown(("Name", "Driver", "DriverOpts", "Labels", CLUSTER_VOLUME_SPEC_KEY))
-    asked = fields[CLUSTER_VOLUME_SPEC_KEY].fields()
-    asked.refuse_unknown(
+    cluster_spec = fields[CLUSTER_VOLUME_SPEC_KEY].fields()
+    cluster_spec.refuse_unknown(
         ("Group", "AccessMode", "AccessibilityRequirements", "CapacityRange", "Secrets", "Availability"),
     )
-    mode = asked["AccessMode"].fields()
+    mode = cluster_spec["AccessMode"].fields()
     if mode["BlockVolume"].value is not None:
         mode["BlockVolume"].refuse("block devices are not supported; create the volume with `--type mount`")
-    mount, places = mode["MountVolume"].fields(), asked["AccessibilityRequirements"].fields()
-    size, secrets = asked["CapacityRange"].fields(), [one.fields() for one in asked["Secrets"].items()]
+    mount, requirements = mode["MountVolume"].fields(), cluster_spec["AccessibilityRequirements"].fields()
+    size, secrets = (
+        cluster_spec["CapacityRange"].fields(),
+        [secret.fields() for secret in cluster_spec["Secrets"].items()],
+    )
     return CsiVolumeSpec(
         fields["Name"].text(),
         fields["Driver"].text(),
@@ -96,20 +99,20 @@ def parse_volume_spec(body: object) -> CsiVolumeSpec:
         _parse_enum_field(VolumeScope, mode["Scope"], VolumeScope.SINGLE),
         _parse_enum_field(VolumeSharing, mode["Sharing"], VolumeSharing.NONE),
         fields["DriverOpts"].mapping(),
-        {one["Key"].text(): one["Secret"].text() for one in secrets},
-        _parse_topologies(places["Requisite"]),
-        _parse_topologies(places["Preferred"]),
+        {secret["Key"].text(): secret["Secret"].text() for secret in secrets},
+        _parse_topologies(requirements["Requisite"]),
+        _parse_topologies(requirements["Preferred"]),
         fields["Labels"].mapping(),
-        parse_volume_availability(asked["Availability"]),
+        parse_volume_availability(cluster_spec["Availability"]),
         mount["FsType"].text(),
         mount["MountFlags"].texts(),
-        group=asked["Group"].text(),
+        group=cluster_spec["Group"].text(),
     )
 
 
 def parse_volume_availability(json_field: JsonField) -> Availability:
     """Parse a volume's availability, which controls whether tasks may use it. The default is active."""
-    by_name = {"": Availability.ACTIVE, **{one.name.lower(): one for one in Availability}}
+    by_name = {"": Availability.ACTIVE, **{member.name.lower(): member for member in Availability}}
     if json_field.text() not in by_name:
         json_field.refuse("must be active, pause or drain")
     return by_name[json_field.text()]
@@ -123,4 +126,4 @@ def _parse_enum_field(enum_class: type[E], json_field: JsonField, default: E) ->
 
 
 def _parse_topologies(json_field: JsonField) -> tuple[Topology, ...]:
-    return tuple([Topology(one.fields()["Segments"].mapping()) for one in json_field.items()])
+    return tuple([Topology(item.fields()["Segments"].mapping()) for item in json_field.items()])

@@ -49,10 +49,10 @@ class ApiEvent:
         """Return True if the event matches the filters. The event does not match if a filter selects an object of a
         different type.
         """
-        known = {"type": self.type, "event": self.action, "scope": "swarm"}
-        for key, wanted in filters.values.items():
-            if key in known:
-                if wanted and known[key] not in wanted:
+        actual = {"type": self.type, "event": self.action, "scope": "swarm"}
+        for key, accepted in filters.values.items():
+            if key in actual:
+                if accepted and actual[key] not in accepted:
                     return False
             elif key == "label":
                 if not filters.matches_labels(self.attributes):

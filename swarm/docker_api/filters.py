@@ -55,8 +55,8 @@ class Filters:
 
     def matches_any(self, key: str, predicate: Callable[[str], bool]) -> bool:
         """Return True if the key has no values, or if `predicate` accepts at least one of them."""
-        wanted = self.values.get(key)
-        return not wanted or any(map(predicate, wanted))
+        accepted = self.values.get(key)
+        return not accepted or any(map(predicate, accepted))
 
     def matches_prefix(self, key: str, *texts: str) -> bool:
         """Return True if any of `texts` starts with any of the filter values for `key`, or if `key` has no filter values."""
@@ -68,12 +68,14 @@ class Filters:
 
         Docker supports regular expressions for network names and IDs.
         """
-        wanted = self.values.get(key)
-        return not wanted or text in wanted or any(pattern.search(text) for pattern in _compile_expressions(wanted))
+        patterns = self.values.get(key)
+        return (
+            not patterns or text in patterns or any(pattern.search(text) for pattern in _compile_expressions(patterns))
+        )
 
     def matches_labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
         """Return True if the labels satisfy every `NAME` and `NAME=VALUE` filter under this key."""
-        return all(_has_label(labels, wanted) for wanted in self.values.get(key, ()))
+        return all(_has_label(labels, label_filter) for label_filter in self.values.get(key, ()))
 
     def __contains__(self, key: str) -> bool:
         return bool(self.values.get(key))
@@ -134,14 +136,14 @@ def _compile_expression(text: str) -> re.Pattern[str]:
 
 def parse_filters(text: str, *valid_keys: str) -> Filters:
     """Parse a request's filters. Raises INVALID for a key that is not in `valid_keys`."""
-    found = parse_any_filters(text)
-    for key in found.values:
+    filters = parse_any_filters(text)
+    for key in filters.values:
         if key not in valid_keys:
             raise SwarmError(
                 ErrorCode.INVALID,
                 f"invalid filter '{truncate_input(key)}'; must be one of: {', '.join(sorted(valid_keys))}",
             )
-    return found
+    return filters
 
 
 def parse_any_filters(text: str) -> Filters:
@@ -152,29 +154,29 @@ def parse_any_filters(text: str) -> Filters:
         raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is not JSON") from None
     if not isinstance(values, dict):
         raise SwarmError(ErrorCode.INVALID, "filters: must be a JSON object")
-    found = {}
-    for key, wanted in values.items():
-        if isinstance(wanted, dict):
-            wanted = [value for value, is_on in wanted.items() if is_on]
-        if not isinstance(wanted, list):
+    parsed = {}
+    for key, accepted in values.items():
+        if isinstance(accepted, dict):
+            accepted = [value for value, is_on in accepted.items() if is_on]
+        if not isinstance(accepted, list):
             raise SwarmError(ErrorCode.INVALID, f"filters: the values of {key} must be a list")
-        found[key] = tuple(map(str, wanted))
-    if (count := sum(map(len, found.values()))) > FILTER_VALUES_MAX:
+        parsed[key] = tuple(map(str, accepted))
+    if (count := sum(map(len, parsed.values()))) > FILTER_VALUES_MAX:
         raise SwarmError(
             ErrorCode.INVALID, f"filters: there are {count} values; at most {FILTER_VALUES_MAX} are allowed"
         )
-    return Filters(found)
+    return Filters(parsed)
 
 
 def parse_enum_filter(filters: Filters, key: str, states: Mapping[str, State]) -> frozenset[State]:
     """Return the states selected by a filter key, or all states if the key is absent. Raises INVALID for an unknown value."""
-    wanted = filters.values.get(key) or tuple(states)
-    for word in wanted:
+    words = filters.values.get(key) or tuple(states)
+    for word in words:
         if word not in states:
             raise SwarmError(
                 ErrorCode.INVALID, f"invalid {key} filter '{truncate_input(word)}'; must be one of: {', '.join(states)}"
             )
-    return frozenset([states[word] for word in wanted])
+    return frozenset([states[word] for word in words])
 
 
 def parse_until_filter(filters: Filters, now: Instant) -> Instant:

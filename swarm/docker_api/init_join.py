@@ -122,14 +122,18 @@ def parse_force_new_cluster_request(
     change an immutable setting.
     """
     fields = JsonField(body).fields()
-    asked = parse_init_request({**body, "ListenAddr": listen}, resolve_interface)
+    request = parse_init_request({**body, "ListenAddr": listen}, resolve_interface)
     if fields["ListenAddr"].text() not in ("", DEFAULT_LISTEN_ADDRESS, listen):
         fields["ListenAddr"].refuse(
             f"this manager listens on {listen}; change the listen address with `swarm up --listen`"
         )
-    if asked.availability is not Availability.ACTIVE or asked.settings.address_pools or asked.settings.data_path_port:
+    if (
+        request.availability is not Availability.ACTIVE
+        or request.settings.address_pools
+        or request.settings.data_path_port
+    ):
         JsonField(True, "ForceNewCluster").refuse("cannot change the availability, address pools or data path port")
-    return ForceNewClusterRequest(asked.addresses.advertise, fields["Spec"], asked.settings.autolock, asked.root)
+    return ForceNewClusterRequest(request.addresses.advertise, fields["Spec"], request.settings.autolock, request.root)
 
 
 def parse_join_request(body: object, resolve_interface: InterfaceResolver) -> SwarmJoinRequest:
@@ -165,8 +169,8 @@ def _parse_advertise_address(json_field: JsonField, port: str, resolve_interface
     text = json_field.text()
     if not text:
         return ""
-    found = _HOST_PORT_PATTERN.fullmatch(text)
-    host, port = (found[1], found[2]) if found else (text, port)
+    match = _HOST_PORT_PATTERN.fullmatch(text)
+    host, port = (match[1], match[2]) if match else (text, port)
     try:
         address = ip_address(resolve_interface(host) or host.strip("[]"))
     except ValueError:

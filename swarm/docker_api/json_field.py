@@ -68,7 +68,7 @@ class JsonField:
         """Return the items of a list, or an empty list if the value is missing."""
         if not isinstance(self.value, list | None):
             self._refuse_type("a list")
-        return [JsonField(item, f"{self.path}[{at}]") for at, item in enumerate(self.value or ())]
+        return [JsonField(item, f"{self.path}[{index}]") for index, item in enumerate(self.value or ())]
 
     def texts(self) -> tuple[str, ...]:
         return tuple([item.text() for item in self.items()])
@@ -91,8 +91,8 @@ class JsonField:
 
     def _refuse_type(self, expected_type: str) -> NoReturn:
         # reprlib copes with any nesting depth
-        shown = reprlib.repr(self.value) if isinstance(self.value, dict | list) else str(self.value)
-        self.refuse(f"{truncate_input(shown)} is not {expected_type}")
+        text = reprlib.repr(self.value) if isinstance(self.value, dict | list) else str(self.value)
+        self.refuse(f"{truncate_input(text)} is not {expected_type}")
 
 
 class JsonFields:
@@ -112,9 +112,9 @@ class JsonFields:
     def refuse_unknown(self, valid_keys: Iterable[str]) -> None:
         """Raise INVALID for any non-empty field that is not in `valid_keys`, so that no setting is dropped silently."""
         for name in self._names.keys() - {key.lower() for key in valid_keys}:
-            came = self[self._names[name]]
-            if not came.is_empty:
-                _find_innermost_field(came).refuse("this setting is not supported here")
+            json_field = self[self._names[name]]
+            if not json_field.is_empty:
+                _find_innermost_field(json_field).refuse("this setting is not supported here")
 
 
 def _is_unicode(text: str) -> bool:
@@ -140,10 +140,10 @@ def _is_empty(value: Any) -> bool:
     """Return True if a value is falsy, or is an object that contains only empty values. The check is iterative rather
     than recursive, because the client controls the nesting depth.
     """
-    left = [value]
-    while left:
-        if isinstance(item := left.pop(), dict):
-            left += item.values()
+    stack = [value]
+    while stack:
+        if isinstance(item := stack.pop(), dict):
+            stack += item.values()
         elif item:
             return False
     return True

@@ -65,32 +65,36 @@ def _render_network_defaults(name: str, id: str, driver: str) -> dict[str, Any]:
 
 
 def _render_network_options(network: Network) -> dict[str, str]:
-    found = {VXLAN_OPTION: str(network.number)}
+    options = {VXLAN_OPTION: str(network.number)}
     if network.is_encrypted:
-        found[ENCRYPTED_OPTION] = ""
-    return {**found, MTU_OPTION: str(network.mtu)} if network.mtu else found
+        options[ENCRYPTED_OPTION] = ""
+    return {**options, MTU_OPTION: str(network.mtu)} if network.mtu else options
 
 
 def render_network_services(index: ObjectIndex, network: Network) -> dict[str, Any]:
     """Return the services on a network, with the addresses of their running tasks. The API includes this information
     when the `verbose` parameter is set.
     """
-    view, found = index.view, {}
+    view, services = index.view, {}
     for service in view.services():
         if all(make_network_key(use.name) != network.id for use in service.spec.task.networks):
             continue
         tasks = []
         for task in view.tasks_of_service(service.id):
-            own = [each.address for each in task.status.addresses if make_network_key(each.network) == network.id]
-            if own and task.status.state is TaskState.RUNNING:
+            addresses = [
+                attachment.address
+                for attachment in task.status.addresses
+                if make_network_key(attachment.network) == network.id
+            ]
+            if addresses and task.status.state is TaskState.RUNNING:
                 node = view.node(task.node_id)
                 name = f"{service.spec.name}.{task.slot or task.node_id}.{task.id}"
                 host = "" if node is None else get_node_address(node)
-                tasks.append({"Name": name, "EndpointID": "", "EndpointIP": own[0], "Info": {"Host IP": host}})
+                tasks.append({"Name": name, "EndpointID": "", "EndpointIP": addresses[0], "Info": {"Host IP": host}})
         number = service.numbers.get(network.id)
         vip = compute_virtual_address(network, number).address if number else ""
-        found[service.spec.name] = {"VIP": vip, "Ports": [], "LocalLBIndex": 0, "Tasks": tasks}
-    return found
+        services[service.spec.name] = {"VIP": vip, "Ports": [], "LocalLBIndex": 0, "Tasks": tasks}
+    return services
 
 
 def render_attached_network(network: Network) -> dict[str, Any]:

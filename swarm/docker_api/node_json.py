@@ -20,7 +20,7 @@ AVAILABILITIES_BY_NAME = {availability.name.lower(): availability for availabili
 def render_node(node: Node, tls_info: dict[str, str], is_leader: bool, is_reachable: bool | None) -> dict[str, Any]:
     """Return a node as Docker API JSON. `is_leader` and `is_reachable` describe its Raft member, if it is a manager."""
     about = node.description
-    shown: dict[str, Any] = {
+    result: dict[str, Any] = {
         **render_object_meta(node.id, node.version, node.created_at, max(node.created_at, node.status.since)),
         "Spec": {
             "Labels": dict(node.spec.labels),
@@ -41,16 +41,16 @@ def render_node(node: Node, tls_info: dict[str, str], is_leader: bool, is_reacha
         "Status": {"State": node.status.state.name.lower(), "Addr": get_node_address(node)},
     }
     if node.status.message:
-        shown["Status"]["Message"] = node.status.message
+        result["Status"]["Message"] = node.status.message
     if about.resources.generic:
-        shown["Description"]["Resources"]["GenericResources"] = [
-            {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.amount or len(each.items)}}
-            for each in about.resources.generic
+        result["Description"]["Resources"]["GenericResources"] = [
+            {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.amount or len(resource.items)}}
+            for resource in about.resources.generic
         ]
     if node.manager is not None and node.role is Role.MANAGER:
         reachability = "unknown" if is_reachable is None else "reachable" if is_reachable else "unreachable"
-        shown["ManagerStatus"] = {"Leader": is_leader, "Reachability": reachability, "Addr": node.manager.address}
-    return shown
+        result["ManagerStatus"] = {"Leader": is_leader, "Reachability": reachability, "Addr": node.manager.address}
+    return result
 
 
 def parse_node_spec(body: object, current: NodeSpec) -> NodeSpec:

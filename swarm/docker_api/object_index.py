@@ -52,21 +52,21 @@ class ObjectIndex:
     # --- cluster objects -------------------------------------------------------------------------------------------
     def find_service(self, name_or_id: str) -> Service:
         """Return the service with this ID, name or ID prefix. Raises NOT_FOUND, or INVALID for an ambiguous prefix."""
-        found = self.view.service(ServiceId(name_or_id)) or self.view.get_service_by_name(name_or_id)
-        return found or self._find_by_prefix(Kind.SERVICE, name_or_id, lambda id: self.view.service(ServiceId(id)))
+        service = self.view.service(ServiceId(name_or_id)) or self.view.get_service_by_name(name_or_id)
+        return service or self._find_by_prefix(Kind.SERVICE, name_or_id, lambda id: self.view.service(ServiceId(id)))
 
     def count_tasks(self, service: Service) -> ServiceCounts:
         """Return the numbers of running, desired and completed tasks."""
         return count_service_tasks(self.view, service)
 
     def find_node(self, name_or_id: str) -> Node:
-        found = self.view.node(NodeId(name_or_id))
-        if found is not None:
-            return found
-        named = [node for node in self.view.nodes() if name_or_id and node.description.hostname == name_or_id]
+        node = self.view.node(NodeId(name_or_id))
+        if node is not None:
+            return node
+        matches = [node for node in self.view.nodes() if name_or_id and node.description.hostname == name_or_id]
         return (
-            _require_single_match("node", name_or_id, named)
-            if named
+            _require_single_match("node", name_or_id, matches)
+            if matches
             else self._find_by_prefix(Kind.NODE, name_or_id, lambda id: self.view.node(NodeId(id)))
         )
 
@@ -77,13 +77,13 @@ class ObjectIndex:
         )
 
     def _find_by_prefix(self, kind: Kind, name_or_id: str, get_by_id: Callable[[str], T | None]) -> T:
-        found = get_by_id(
+        result = get_by_id(
             _require_single_match(
                 kind.value, name_or_id, [*self.view.find_ids_by_prefix(kind, name_or_id)] if name_or_id else []
             )
         )
-        assert found is not None, "the prefix index must contain only stored objects"
-        return found
+        assert result is not None, "the prefix index must contain only stored objects"
+        return result
 
     def find_network(self, name_or_id: str) -> Network:
         """Return the cluster network with this name or ID prefix."""

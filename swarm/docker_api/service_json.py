@@ -49,25 +49,25 @@ class SpecJsonCache:
 
     def encode_service(self, index: ObjectIndex, service: Service, *, with_status: bool = False) -> bytes:
         """Return the encoded JSON of a service for a list response."""
-        kept = self._services.get(service.id)
-        if kept is None or kept[0] is not service:
-            kept = service, encode_compact_json(render_service(index, service))
-            _add_to_cache(self._services, service.id, kept)
+        cached = self._services.get(service.id)
+        if cached is None or cached[0] is not service:
+            cached = service, encode_compact_json(render_service(index, service))
+            _add_to_cache(self._services, service.id, cached)
         if not with_status:
-            return kept[1]
+            return cached[1]
         # The task counts are not cached, so splice them into the cached object.
         return b'%b,"ServiceStatus":%b}' % (
-            kept[1][:-1],
+            cached[1][:-1],
             encode_compact_json(_render_service_status(index, service)),
         )
 
     def encode_task_spec(self, index: ObjectIndex, revision: Revision) -> bytes:
         """Return the encoded JSON of the spec that all tasks of a revision share."""
-        kept = self._templates.get(revision.id)
-        if kept is None or kept[0] is not revision:
-            kept = revision, encode_compact_json(TASK_TEMPLATE_SECTION.show_fields(revision.spec.task, index))
-            _add_to_cache(self._templates, revision.id, kept)
-        return kept[1]
+        cached = self._templates.get(revision.id)
+        if cached is None or cached[0] is not revision:
+            cached = revision, encode_compact_json(TASK_TEMPLATE_SECTION.show_fields(revision.spec.task, index))
+            _add_to_cache(self._templates, revision.id, cached)
+        return cached[1]
 
 
 def _add_to_cache(cache: dict[str, Any], key: str, value: object) -> None:
@@ -80,30 +80,30 @@ def _add_to_cache(cache: dict[str, Any], key: str, value: object) -> None:
 
 def render_service(index: ObjectIndex, service: Service, *, insert_defaults: bool = False) -> dict[str, Any]:
     """Return a service as Docker API JSON. With `insert_defaults`, unset spec keys get their default values."""
-    shown: dict[str, Any] = {
+    result: dict[str, Any] = {
         **render_object_meta(service.id, service.version, service.created_at, service.updated_at),
         "Spec": _render_service_spec_json(index, service.spec, insert_defaults),
     }
     previous = None if service.previous is None else index.view.revision(service.id, service.previous)
     if previous is not None:
-        shown["PreviousSpec"] = _render_service_spec_json(index, previous.spec, insert_defaults)
-    endpoint = shown["Spec"]["EndpointSpec"]
-    shown["Endpoint"] = {"Spec": endpoint}
+        result["PreviousSpec"] = _render_service_spec_json(index, previous.spec, insert_defaults)
+    endpoint = result["Spec"]["EndpointSpec"]
+    result["Endpoint"] = {"Spec": endpoint}
     if "Ports" in endpoint:
         pairs = zip(endpoint["Ports"], service.spec.ports, strict=True)
-        shown["Endpoint"]["Ports"] = [
-            {**each, "PublishedPort": port.published} if port.published else each for each, port in pairs
+        result["Endpoint"]["Ports"] = [
+            {**port_json, "PublishedPort": port.published} if port.published else port_json for port_json, port in pairs
         ]
     if service.numbers:
-        shown["Endpoint"]["VirtualIPs"] = [*_render_virtual_ips(index, service)]
+        result["Endpoint"]["VirtualIPs"] = [*_render_virtual_ips(index, service)]
     if service.update_status is not None and service.update_status.state is not UpdateState.UNKNOWN:
-        shown["UpdateStatus"] = _render_update_status(service.update_status)
+        result["UpdateStatus"] = _render_update_status(service.update_status)
     if is_job(service.spec):
-        shown["JobStatus"] = {
+        result["JobStatus"] = {
             "JobIteration": render_version_index(service.job_iteration),
             "LastExecution": format_api_timestamp(service.last_execution),
         }
-    return shown
+    return result
 
 
 def render_placeholder_service(service: Service) -> dict[str, Any]:
@@ -136,27 +136,27 @@ def _render_virtual_ips(index: ObjectIndex, service: Service) -> Iterator[dict[s
 
 
 def _render_service_spec_json(index: ObjectIndex, spec: ServiceSpec, insert_defaults: bool) -> dict[str, Any]:
-    shown = render_service_spec(spec, index)
+    result = render_service_spec(spec, index)
     if not insert_defaults:
-        return shown
-    template = shown["TaskTemplate"]
+        return result
+    template = result["TaskTemplate"]
     container = template["ContainerSpec"]
     container.setdefault("StopGracePeriod", DEFAULT_STOP_GRACE_NS)
     container.setdefault("DNSConfig", {})
     template.setdefault("Resources", {})
     template.setdefault("RestartPolicy", RESTART_POLICY_SECTION.show_fields(RestartPolicy(), index))
     template.setdefault("Placement", {})
-    if not shown["Mode"].keys() & {"ReplicatedJob", "GlobalJob"}:
+    if not result["Mode"].keys() & {"ReplicatedJob", "GlobalJob"}:
         for key in ("UpdateConfig", "RollbackConfig"):
-            shown.setdefault(key, UPDATE_CONFIG_SECTION.show_fields(UpdateConfig(), index))
-    return shown
+            result.setdefault(key, UPDATE_CONFIG_SECTION.show_fields(UpdateConfig(), index))
+    return result
 
 
 def _render_update_status(status: UpdateStatus) -> dict[str, Any]:
-    shown = {"State": status.state.name.lower(), "StartedAt": format_api_timestamp(status.started_at)}
+    result = {"State": status.state.name.lower(), "StartedAt": format_api_timestamp(status.started_at)}
     if status.completed_at != NEVER:
-        shown["CompletedAt"] = format_api_timestamp(status.completed_at)
-    return {**shown, "Message": status.message}
+        result["CompletedAt"] = format_api_timestamp(status.completed_at)
+    return {**result, "Message": status.message}
 
 
 def _render_service_status(index: ObjectIndex, service: Service) -> dict[str, int]:

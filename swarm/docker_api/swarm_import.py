@@ -69,28 +69,28 @@ class _DockerSwarmNames:
         return str(self.networks.get(name, {}).get("Id", name))
 
     def network_name(self, name_or_id: str) -> str:
-        found = self.networks.get(name_or_id)
-        if found is None:
+        network = self.networks.get(name_or_id)
+        if network is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"network {name_or_id} no longer exists")
-        return str(found["Name"])
+        return str(network["Name"])
 
     def file_id(self, kind: FileKind, name: str) -> str:
         return str(self.files[kind].get(name, {}).get("ID", name))
 
     def file_name(self, kind: FileKind, name_or_id: str) -> str:
-        found = self.files[kind].get(name_or_id)
-        if found is None:
+        file = self.files[kind].get(name_or_id)
+        if file is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"{kind} {name_or_id} no longer exists")
-        return str(found["Spec"]["Name"])
+        return str(file["Spec"]["Name"])
 
 
 def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | UnimportableService]:
     """Convert all of a Docker Swarm's services, sorted by name."""
     files = {FileKind.SECRET: swarm_state.secrets, FileKind.CONFIG: swarm_state.configs}
     names = _DockerSwarmNames(
-        {key: each for each in swarm_state.networks for key in (each["Id"], each["Name"])},
+        {key: network for network in swarm_state.networks for key in (network["Id"], network["Name"])},
         {
-            kind: {key: each for each in all for key in (each["ID"], each["Spec"]["Name"])}
+            kind: {key: file for file in all for key in (file["ID"], file["Spec"]["Name"])}
             for kind, all in files.items()
         },
     )
@@ -99,15 +99,15 @@ def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | 
     for task in filter(is_task_live, swarm_state.tasks):
         node = task.get("NodeID", "")
         running.setdefault(task["ServiceID"], set()).add(hostnames.get(node, node))
-    found = []
+    services = []
     for service in sorted(swarm_state.services, key=lambda service: str(service["Spec"]["Name"])):
-        one, id = _convert_service(service["Spec"], names), service["ID"]
-        found.append(
-            one
-            if isinstance(one, UnimportableService)
-            else evolve(one, id=id, runs_on=tuple(sorted(running.get(id, ()))))
+        converted, id = _convert_service(service["Spec"], names), service["ID"]
+        services.append(
+            converted
+            if isinstance(converted, UnimportableService)
+            else evolve(converted, id=id, runs_on=tuple(sorted(running.get(id, ()))))
         )
-    return found
+    return services
 
 
 def is_task_live(task: Mapping[str, Any]) -> bool:
@@ -147,8 +147,8 @@ def _convert_network(network_json: Mapping[str, Any]) -> NetworkSpec:
     options = {
         key: value for key, value in (network_json.get("Options") or {}).items() if key not in _DROPPED_NETWORK_OPTIONS
     }
-    kept = {key: JsonField(network_json).fields()[key].value for key in _NETWORK_KEYS}
-    return parse_network_spec({**kept, "Options": options})
+    fields = {key: JsonField(network_json).fields()[key].value for key in _NETWORK_KEYS}
+    return parse_network_spec({**fields, "Options": options})
 
 
 # --- conflicts with the original service ---------------------------------------------------------------------------
@@ -158,14 +158,14 @@ def describe_held_resources(service: ImportableService) -> str:
     """
     if not service.runs_on:
         return ""
-    places = [
+    sources = [
         f"{'volume ' if mount.type is MountType.VOLUME else ''}{mount.source}"
         for mount in _get_mounts(service.spec)
         if is_writable_data_mount(mount)
     ]
     ports = [str(port.published) for port in service.spec.ports if port.published and not _is_ingress_port(port)]
-    holds = (("writes to", places), ("has port", ports))
-    return " and ".join(f"{verb} {', '.join(dict.fromkeys(what))}" for verb, what in holds if what)
+    holds = (("writes to", sources), ("has port", ports))
+    return " and ".join(f"{verb} {', '.join(dict.fromkeys(resources))}" for verb, resources in holds if resources)
 
 
 def pin_to_volume_node(service: ImportableService, hostnames: Collection[str]) -> ServiceSpec:

@@ -31,7 +31,7 @@ def format_docker_task_name(task: Task, service: str) -> str:
 
 def _render_task(index: ObjectIndex, task: Task) -> dict[str, Any]:
     """Return a task as JSON, without its spec."""
-    shown: dict[str, Any] = {
+    result: dict[str, Any] = {
         **render_object_meta(task.id, task.version, task.created_at, task.status.applied_at or task.created_at),
         "Labels": {},
         "ServiceID": task.service_id,
@@ -39,32 +39,32 @@ def _render_task(index: ObjectIndex, task: Task) -> dict[str, Any]:
         "DesiredState": task.desired.name.lower(),
     }
     if task.slot:
-        shown["Slot"] = task.slot
+        result["Slot"] = task.slot
     if task.node_id:
-        shown["NodeID"] = task.node_id
+        result["NodeID"] = task.node_id
     if task.generic:
-        shown["GenericResources"] = [
-            {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.amount}} for each in task.generic
+        result["GenericResources"] = [
+            {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.amount}} for resource in task.generic
         ]
     if task.job_iteration is not None:
-        shown["JobIteration"] = render_version_index(task.job_iteration)
+        result["JobIteration"] = render_version_index(task.job_iteration)
     if task.status.addresses:
-        shown["NetworksAttachments"] = [*_render_attachments(index, task)]
-    return shown
+        result["NetworksAttachments"] = [*_render_attachments(index, task)]
+    return result
 
 
 def _render_task_status(task: Task) -> dict[str, Any]:
     status = task.status
-    shown: dict[str, Any] = {
+    result: dict[str, Any] = {
         "Timestamp": format_api_timestamp(status.at or task.created_at),
         "State": status.state.name.lower(),
         "Message": status.message or status.state.name.lower(),
     }
     waits = task.reason.text if status.state <= TaskState.PENDING and task.is_live and task.reason is not None else ""
-    if found := status.error or waits or task.wait_text:
-        shown["Err"] = found
+    if error := status.error or waits or task.wait_text:
+        result["Err"] = error
     if task.node_id:  # clients expect this for every task that has a node
-        shown["ContainerStatus"] = {
+        result["ContainerStatus"] = {
             "ContainerID": status.handle,
             "PID": status.pid,
             "ExitCode": status.exit_code or 0,
@@ -73,15 +73,15 @@ def _render_task_status(task: Task) -> dict[str, Any]:
         {"Protocol": port.protocol, "TargetPort": port.target, "PublishedPort": port.published, "PublishMode": "host"}
         for port in status.ports
     ]
-    shown["PortStatus"] = {"Ports": ports} if ports else {}
-    return shown
+    result["PortStatus"] = {"Ports": ports} if ports else {}
+    return result
 
 
 def _render_attachments(index: ObjectIndex, task: Task) -> Iterator[dict[str, Any]]:
     """Yield the task's network attachments, with its addresses in CIDR notation."""
-    for place in task.status.addresses:
-        network = index.view.networks.get_by_name(place.network)
+    for attachment in task.status.addresses:
+        network = index.view.networks.get_by_name(attachment.network)
         if network is not None:
             lengths = [subnet.partition("/")[2] for subnet in (network.subnet, network.subnet_ipv6)]
-            addresses = [f"{address}/{length}" for address, length in zip(place.addresses, lengths, strict=False)]
+            addresses = [f"{address}/{length}" for address, length in zip(attachment.addresses, lengths, strict=False)]
             yield {"Network": render_attached_network(network), "Addresses": addresses}

@@ -18,9 +18,9 @@ def format_api_timestamp(time: Instant) -> str:
     """Format a time like `2026-12-23T12:37:32.555436000Z`, always with nine fractional digits."""
     if not 0 < time <= _TIMESTAMP_MAX_S:
         return ZERO_TIME
-    whole, rest = divmod(to_unix_nanoseconds(time), 1_000_000_000)
-    moment = _EPOCH + timedelta(seconds=whole)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{rest:09}Z"
+    seconds, rest = divmod(to_unix_nanoseconds(time), 1_000_000_000)
+    timestamp = _EPOCH + timedelta(seconds=seconds)
+    return f"{timestamp:%Y-%m-%dT%H:%M:%S}.{rest:09}Z"
 
 
 def render_object_meta(id: str, version: int, created_at: Instant, updated_at: Instant) -> dict[str, Any]:

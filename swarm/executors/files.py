@@ -39,9 +39,9 @@ def apply_file_permissions(
     for use in workload.spec.task.files:
         path = workload.path_of(use)
         owner = user, group = (user_id if use.uid is None else use.uid, group_id if use.gid is None else use.gid)
-        wanted = mode if use.mode is None else use.mode
+        file_mode = mode if use.mode is None else use.mode
         try:
-            disk.set_mode(path, wanted)
+            disk.set_mode(path, file_mode)
             disk.change_owner(
                 path,
                 *(UNCHANGED_ID if id == UNCHANGED_ID else start + id for start, id in zip(first, owner, strict=True)),
@@ -49,7 +49,7 @@ def apply_file_permissions(
         except FileNotFoundError:
             raise TemporaryError(f"{use.kind} {use.name} is not on this node yet") from None
         except PermissionError:
-            if use.uid is None and use.gid is None and wanted & WORLD_READABLE_BIT:
+            if use.uid is None and use.gid is None and file_mode & WORLD_READABLE_BIT:
                 continue
             raise ExecutorError(
                 f"cannot change the owner of {use.kind} {use.name} to user {user}, group {group}: this node "
@@ -66,9 +66,9 @@ def grant_directory_access(workload: Workload, group_id: int) -> None:
     """
     if not workload.spec.task.files:
         return
-    own = [workload.files_dir, *(dirname(workload.path_of(use)) for use in workload.spec.task.files)]
+    directories = [workload.files_dir, *(dirname(workload.path_of(use)) for use in workload.spec.task.files)]
     try:
-        for path in dict.fromkeys(own):
+        for path in dict.fromkeys(directories):
             disk.change_owner(path, UNCHANGED_ID, group_id)
             disk.set_mode(path, DIRECTORY_MODE)
         inaccessible_dirs = [

@@ -175,10 +175,10 @@ class GuardedNetworking:
         if not isinstance(self._networking, IdentifiesDnsClients):
             return None
         try:
-            found: DnsClient | None = await self._call_guarded(self._networking.asker(number, address))
+            client: DnsClient | None = await self._call_guarded(self._networking.asker(number, address))
         except ExecutorError:
             return None
-        return found
+        return client
 
 
 class GuardedBalancing(GuardedNetworking):

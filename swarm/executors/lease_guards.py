@@ -22,26 +22,26 @@ class LeaseGuardMixin:
         return guards.seconds_since_boot()
 
     async def lease(self, workload: Workload, until: float) -> None:
-        known = self._guards.get(workload.task_id)
-        if known is not None and known.is_alive:
-            known.set(until)
+        guard = self._guards.get(workload.task_id)
+        if guard is not None and guard.is_alive:
+            guard.set(until)
             return
         # Replacing a dead guard whose lease has expired must not depend on the runtime, which may be hanging.
-        is_overdue = known is not None and until <= self.since_boot()
+        is_overdue = guard is not None and until <= self.since_boot()
         marks = self._process_markers[workload.task_id] if is_overdue else await self.marks_of(workload)
         await self.end_lease(workload)
         try:
-            made = guards.start_guard(workload.task_id, until, marks)
+            new_guard = guards.start_guard(workload.task_id, until, marks)
         except OSError as error:
             raise TemporaryError(f"cannot start the process that enforces the task's lease: {error.strerror}") from None
-        self._guards[workload.task_id], self._process_markers[workload.task_id] = made, marks
-        await threads.run_sync(guards.kill_stale_guards, workload.task_id, made.pid)
+        self._guards[workload.task_id], self._process_markers[workload.task_id] = new_guard, marks
+        await threads.run_sync(guards.kill_stale_guards, workload.task_id, new_guard.pid)
 
     async def end_lease(self, workload: Workload) -> None:
         self._process_markers.pop(workload.task_id, None)
-        known = self._guards.pop(workload.task_id, None)
-        if known is not None:
-            known.stop()
+        guard = self._guards.pop(workload.task_id, None)
+        if guard is not None:
+            guard.stop()
 
     async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
         """Return the markers that identify the task's processes. Raises `ExecutorError` if the processes are not

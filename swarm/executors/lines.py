@@ -41,7 +41,7 @@ def take_last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
     """Return the last `count` lines of a complete log. A long line that is split into fragments counts as one line, and
     so does a line without a trailing newline.
     """
-    kept: list[LogLine] = []
+    tail: list[LogLine] = []
     keeps: dict[Stream, bool] = {}
     """For each stream, whether the most recently visited `LogLine` was kept. The fragments before it belong to the same
     line.
@@ -49,17 +49,17 @@ def take_last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
     for item in reversed(list(items)):
         if item.ending is LineEnd.PIECE and item.stream in keeps:
             if keeps[item.stream]:
-                kept.append(item)
+                tail.append(item)
             continue
         number = max(1, count_line_ends(item))
         if number <= count:
-            kept.append(item)
+            tail.append(item)
         elif count:
-            kept.append(evolve(item, data=b"\n".join(item.data.split(b"\n")[-count:]), gap=""))
+            tail.append(evolve(item, data=b"\n".join(item.data.split(b"\n")[-count:]), gap=""))
         keeps[item.stream] = number <= count
         count = max(0, count - number)
-    kept.reverse()
-    return kept
+    tail.reverse()
+    return tail
 
 
 def join_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
@@ -67,22 +67,27 @@ def join_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
 
     The timestamp is rounded down, so a caller that resumes with it as `since` receives all of those lines again.
     """
-    held: list[LogLine] = []
+    pending: list[LogLine] = []
     size = 0
     for item in items:
-        at = Instant(math.floor(item.at * 1000) / 1000)
-        fits = held and held[0].stream is item.stream and held[0].at == at and size < JOINED_LINES_BYTES_MAX
-        if held and not (fits and item.ending is LineEnd.NEWLINE and not item.gap):
-            yield _merge_log_lines(held)
-            held, size = [], 0
-        item = evolve(item, at=at)
+        timestamp = Instant(math.floor(item.at * 1000) / 1000)
+        fits = (
+            pending
+            and pending[0].stream is item.stream
+            and pending[0].at == timestamp
+            and size < JOINED_LINES_BYTES_MAX
+        )
+        if pending and not (fits and item.ending is LineEnd.NEWLINE and not item.gap):
+            yield _merge_log_lines(pending)
+            pending, size = [], 0
+        item = evolve(item, at=timestamp)
         if item.ending is LineEnd.NEWLINE:
-            held.append(item)
+            pending.append(item)
             size += len(item.data)
         else:
             yield item
-    if held:
-        yield _merge_log_lines(held)
+    if pending:
+        yield _merge_log_lines(pending)
 
 
 def _merge_log_lines(items: list[LogLine]) -> LogLine:

@@ -40,10 +40,10 @@ def list_installed_executors() -> dict[str, EntryPoint]:
     """Return the entry point of every installed executor, by name. A third-party package can replace a built-in
     executor by registering the same name.
     """
-    found = {name: EntryPoint(name, value, ENTRY_POINT_GROUP) for name, value in BUILT_IN_FACTORIES.items()}
+    executors = {name: EntryPoint(name, value, ENTRY_POINT_GROUP) for name, value in BUILT_IN_FACTORIES.items()}
     for entry_point in entry_points(group=ENTRY_POINT_GROUP):
-        found[entry_point.name.lower()] = entry_point
-    return found
+        executors[entry_point.name.lower()] = entry_point
+    return executors
 
 
 def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUTOR_NAME,)) -> ExecutorRegistry:
@@ -53,10 +53,10 @@ def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUT
     Raises `ExecutorUnavailable` if a named executor is not installed or cannot be used, or if no executor is usable.
     """
     available = list_installed_executors()
-    wanted = [name.lower() for name in names]
+    requested = [name.lower() for name in names]
     usable: dict[str, Executor] = {}
     unavailable: dict[str, str] = {}
-    for name in available if AUTO_EXECUTOR_NAME in wanted else wanted:
+    for name in available if AUTO_EXECUTOR_NAME in requested else requested:
         if name not in available:
             raise ExecutorUnavailable(
                 f"unknown executor {name!r}; use {AUTO_EXECUTOR_NAME} or an installed executor: "
@@ -65,13 +65,13 @@ def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUT
         try:
             executor = _load_factory(available[name])(context)
         except ExecutorUnavailable as error:
-            if name in wanted:
+            if name in requested:
                 raise ExecutorUnavailable(f"executor {name!r} cannot be used on this machine: {error}") from None
             unavailable[name] = str(error)
         else:
             usable[executor.kind] = executor
     if not usable:
-        reasons = "; ".join(f"{name}: {why}" for name, why in unavailable.items())
+        reasons = "; ".join(f"{name}: {reason}" for name, reason in unavailable.items())
         raise ExecutorUnavailable(f"no executor can be used on this machine: {reasons}")
     return ExecutorRegistry(usable, unavailable)
 

@@ -149,8 +149,8 @@ def expand_files(
                 )
         except TemplateError as error:
             may_leak = use.kind is FileKind.SECRET and not isinstance(error, TemplateLimitError)
-            why = "the template has an invalid placeholder" if may_leak else str(error)
-            raise ExecutorError(f"{use.kind.value} {use.name}: {why}") from None
+            reason = "the template has an invalid placeholder" if may_leak else str(error)
+            raise ExecutorError(f"{use.kind.value} {use.name}: {reason}") from None
         yield use, data
 
 

@@ -107,7 +107,7 @@ class LocalCluster:
     def task_pids(self) -> list[int]:
         """Return the IDs of the processes whose command line or environment mentions the cluster's directory."""
         mark = str(self.directory).encode()
-        found = []
+        pids = []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit() or int(entry.name) == os.getpid():
                 continue
@@ -116,8 +116,8 @@ class LocalCluster:
             except OSError:
                 continue
             if mark in about and is_process_alive(int(entry.name)):
-                found.append(int(entry.name))
-        return found
+                pids.append(int(entry.name))
+        return pids
 
     def pid(self, name: str) -> int:
         pid: int = self.json("status", node=name)["pid"]
@@ -136,13 +136,13 @@ def wait_until(holds: Callable[[], object], what: str, timeout_s: float = 120.0)
     """Poll until `holds` returns true. Raise `TimeoutError` after `timeout_s` seconds."""
     end = monotonic_seconds() + timeout_s
     while True:
-        began = monotonic_seconds()
+        started_at = monotonic_seconds()
         if holds():
             return
         now = monotonic_seconds()
         if now > end:
             raise TimeoutError(f"timed out after {timeout_s:g} s waiting until: {what}")
-        sleep_blocking(max(0.05, now - began))  # Spend at most half of the time checking.
+        sleep_blocking(max(0.05, now - started_at))  # Spend at most half of the time checking.
 
 
 def _kill_processes(pids: list[int]) -> list[int]:

@@ -78,12 +78,12 @@ class SimulatedMachine:
 
     def task(self, workload: Workload) -> SimulatedTask:
         """Return the task for this workload, creating it if necessary."""
-        known = self.tasks.get(workload.task_id)
-        if known is None:
+        task = self.tasks.get(workload.task_id)
+        if task is None:
             script = self.script(workload)
-            known = SimulatedTask(workload, script, FIRST_SIMULATED_PID + len(self.history), script.temporary_errors)
-            self.tasks[workload.task_id] = known
-        return known
+            task = SimulatedTask(workload, script, FIRST_SIMULATED_PID + len(self.history), script.temporary_errors)
+            self.tasks[workload.task_id] = task
+        return task
 
     def running(self) -> list[Workload]:
         """Return the workloads that are currently running."""

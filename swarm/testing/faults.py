@@ -94,12 +94,12 @@ async def lose_task_records(world: World) -> None:
     """
     node = pick_victim(world)
     machine, record = node.machine, node.machine.task_record
-    kept = dict(record.tasks) if world.entropy.integer(0, 1) else {}
+    surviving = dict(record.tasks) if world.entropy.integer(0, 1) else {}
     await trio.sleep(world.entropy.uniform(0.1, 25.0))
     if not node.is_up or node.machine is not machine or machine.task_record is not record:
         return  # Another fault has hit the host in the meantime, or the host now belongs to another node.
     await world.crash(node.name)
-    record.tasks = kept
+    record.tasks = surviving
     await trio.sleep(world.entropy.uniform(0.1, RECORD_LOSS_DOWNTIME_MAX_S))
     _ensure_daemon_started(world, node)
 
@@ -139,7 +139,7 @@ async def replace_host(world: World) -> None:
     await world.crash(node.name, power=True)
     with trio.move_on_after(NODE_REMOVAL_TIMEOUT_S):
         await remove_lost_node(world, lost)
-    if lost not in {one.id for one in world.checkers.store.nodes()}:
+    if lost not in {member.id for member in world.checkers.store.nodes()}:
         # An earlier fault that had also stopped this host may have restarted it.
         await world.crash(node.name, power=True)
         world.replace(node.name)
@@ -151,7 +151,7 @@ async def remove_lost_node(world: World, node_id: str) -> None:
     """Remove a lost node, retrying until the removal succeeds. A manager can be removed only once it is considered
     lost, and only if the other managers keep quorum without it.
     """
-    while node_id in {one.id for one in world.checkers.store.nodes()}:
+    while node_id in {node.id for node in world.checkers.store.nodes()}:
         try:
             await world.ask(pick_manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
@@ -183,8 +183,8 @@ async def partition_network(world: World) -> None:
     names = list(world.nodes)
     left = [name for name in names if world.entropy.integer(0, 1)]
     right = [name for name in names if name not in left]
-    pairs = [(one, other) for one in left for other in right]
-    await _block_traffic_temporarily(world, [*pairs, *((other, one) for one, other in pairs)])
+    pairs = [(source, other) for source in left for other in right]
+    await _block_traffic_temporarily(world, [*pairs, *((other, source) for source, other in pairs)])
 
 
 async def isolate_host(world: World) -> None:
@@ -331,16 +331,16 @@ async def _finish_host_replacements(world: World) -> None:
     longer have a host.
     """
     for node in world.nodes.values():
-        if node.node_id and node.node_id not in {one.id for one in world.checkers.store.nodes()}:
+        if node.node_id and node.node_id not in {member.id for member in world.checkers.store.nodes()}:
             await world.crash(node.name)
             world.replace(node.name)
             world.start(node.name)
             world.checkers.probe("machine replaced late")
     while not all(node.node_id for node in world.nodes.values()):  # noqa: ASYNC110  # a file sends no event
         await trio.sleep(0.5)
-    present = {node.node_id for node in world.nodes.values()}
+    node_ids = {node.node_id for node in world.nodes.values()}
     for record in list(world.checkers.store.nodes()):
-        if record.id not in present:
+        if record.id not in node_ids:
             await remove_lost_node(world, record.id)
 
 

@@ -137,9 +137,9 @@ def _find_task_leftovers(nodes: Collection[SimNode], checkers: Checkers) -> str:
         running = [workload.task_id for workload in machine.running()]
         if problem := checkers.files.find_memory_mismatch(checkers.store, running, machine.files.get_files_by_task()):
             return f"{node.name}: {problem}"
-        left = sorted(id for id in machine.tasks if checkers.store.task(id) is None)
-        if left:
-            return f"{node.name} still has leftovers of tasks {left}, which are no longer in the store"
+        leftovers = sorted(id for id in machine.tasks if checkers.store.task(id) is None)
+        if leftovers:
+            return f"{node.name} still has leftovers of tasks {leftovers}, which are no longer in the store"
     return ""
 
 
@@ -162,10 +162,10 @@ def _find_stale_root_ca(nodes: Collection[SimNode], checkers: Checkers) -> str:
     if cluster is None or cluster.rotation is not None:
         return "a root CA rotation is still in progress"
     for node in nodes:
-        mine = node.find_actor("node/renewer")._credentials
-        if mine.root_pem != cluster.root_certificate:
+        credentials = node.find_actor("node/renewer")._credentials
+        if credentials.root_pem != cluster.root_certificate:
             return f"{node.name} trusts a root CA that differs from the cluster's root CA"
-        if hash_issuer_key(mine.certificate_pem, mine.root_pem) != hash_root_key(mine.root_pem):
+        if hash_issuer_key(credentials.certificate_pem, credentials.root_pem) != hash_root_key(credentials.root_pem):
             return f"{node.name} has a certificate that was issued by a different root CA"
     return ""
 

@@ -227,11 +227,11 @@ class SimTransfer:
     async def _handle_replication(
         self, target: _TransferProcessState, request: transfer.ReceiveSnapshot
     ) -> transfer.ReplicaReceived:
-        names, ticket = list_affected_volumes(request), request.token
+        names, token = list_affected_volumes(request), request.token
         # A repeated request for a round that has already finished does not copy anything again.
-        if ticket not in target.finished or not all(ticket in target.disk.get_replicas(name) for name in names):
-            target.finished[ticket] = await self._run_replication_round(target, request)
-        return transfer.ReplicaReceived(trio.current_time() - target.finished[ticket], paused_s=0.0)
+        if token not in target.finished or not all(token in target.disk.get_replicas(name) for name in names):
+            target.finished[token] = await self._run_replication_round(target, request)
+        return transfer.ReplicaReceived(trio.current_time() - target.finished[token], paused_s=0.0)
 
     async def _run_replication_round(self, target: _TransferProcessState, request: transfer.ReceiveSnapshot) -> float:
         """Run one replication round, and return the time of its snapshot."""
@@ -267,8 +267,8 @@ class SimTransfer:
         self, source: _TransferProcessState, target: _TransferProcessState, request: transfer.ReceiveSnapshot
     ) -> None:
         """Pause the containers for a round. Raise `TreeCopyError` on a fault, or `PauseTooLong` if the round is abandoned."""
-        names, ticket = list_affected_volumes(request), request.token
-        if trio.current_time() < target.given_up.get(ticket, -inf) + ABANDONED_ROUND_RETRY_DELAY_MIN_S:
+        names, token = list_affected_volumes(request), request.token
+        if trio.current_time() < target.given_up.get(token, -inf) + ABANDONED_ROUND_RETRY_DELAY_MIN_S:
             self._world.checkers.fail(
                 f"an abandoned replication round of volume {names[0]} paused its service again before the retry "
                 "delay had passed"
@@ -277,7 +277,7 @@ class SimTransfer:
         await pause_for_snapshot(self._world, self._entropy, containers)
         if containers and self._entropy.integer(1, ROUNDS_PER_LONG_PAUSE) == 1:
             self._world.record_fault("pause-too-long")
-            target.given_up[ticket] = trio.current_time()
+            target.given_up[token] = trio.current_time()
             raise PauseTooLong("the containers would be paused for too long")
 
     async def _promote_replica(
@@ -306,7 +306,7 @@ def _start_copy_pass(send_request: transfer.SendVolume, disk: VolumeDisk, *, is_
     if is_final_pass:
         procedures.start_final_pass(disk, name)
     elif services is not None and (
-        others := [it.container for it in disk.list_mounts(name) if it.service_id not in services]
+        others := [mount.container for mount in disk.list_mounts(name) if mount.service_id not in services]
     ):
         raise TreeCopyError(f"volume {name} is in use by containers that the move would not stop: {', '.join(others)}")
     return disk.mount(name)

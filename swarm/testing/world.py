@@ -216,8 +216,8 @@ class World:
 
     async def backup(self, name: str) -> ClusterBackup:
         """Take a backup through a node, as `swarm backup` does. Raise the node's `SwarmError` on failure."""
-        async with self.stream(name, TakeBackup()) as inlet:
-            parts = [part async for part in inlet]
+        async with self.stream(name, TakeBackup()) as replies:
+            parts = [part async for part in replies]
         if not parts or not parts[-1].last:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the backup is incomplete")
         return ClusterBackup(b"".join(part.data for part in parts), parts[0].index)
@@ -250,8 +250,8 @@ class World:
         node = self.nodes[name]
         node.wanted_up = False
         try:
-            async with self.stream(name, LeaveCluster(), to="node") as inlet:
-                async for _ in inlet:
+            async with self.stream(name, LeaveCluster(), to="node") as replies:
+                async for _ in replies:
                     pass
         except SwarmError:
             node.wanted_up = node.is_up
@@ -325,8 +325,8 @@ class World:
     ) -> AsyncIterator[Inlet[T]]:
         """Open a stream from a node's daemon for the duration of the context."""
         link = await self._get_link(self.nodes[name])
-        async with link.ref(to).stream(request, window=window) as inlet:
-            yield inlet
+        async with link.ref(to).stream(request, window=window) as replies:
+            yield replies
 
     async def _get_link(self, node: SimNode) -> Link:
         if node.link is None or not node.link.is_open:
@@ -383,14 +383,14 @@ def run_world(
     seed: str, story: Callable[[World], Awaitable[None]], *, level: WireLevel = WireLevel.FRAMES, log: bool = False
 ) -> SimulationResult:
     """Run a test scenario in a new world, with its own `trio.run`, and return a result that lists all violations."""
-    began = monotonic_seconds()
+    started_at = monotonic_seconds()
     with capture_daemon_logs(shown=log):
         world, virtual_s = run_seeded(seed, _run_scenario, seed, story, level)
     return SimulationResult(
         seed,
         world.checkers.violations,
         virtual_s,
-        monotonic_seconds() - began,
+        monotonic_seconds() - started_at,
         world.turns.hash(),
         world.turns.count,
         world.faults,
@@ -399,7 +399,7 @@ def run_world(
 
 
 async def _run_scenario(seed: str, story: Callable[[World], Awaitable[None]], level: WireLevel) -> tuple[World, float]:
-    began = trio.current_time()
+    started_at = trio.current_time()
     async with trio.open_nursery() as nursery:
         world = World(seed, nursery, level)
         async with open_operators(world.network, seed) as links:
@@ -420,7 +420,7 @@ async def _run_scenario(seed: str, story: Callable[[World], Awaitable[None]], le
             for node in world.nodes.values():
                 await world.crash(node.name)
             nursery.cancel_scope.cancel()
-    return world, trio.current_time() - began
+    return world, trio.current_time() - started_at
 
 
 async def _cancel_on_violation(world: World, scope: trio.CancelScope) -> None:

@@ -96,7 +96,7 @@ MOUNT_SECTION = SectionConverter(
                 OptionSubsetConverter(
                     frozenset(BIND_PROPAGATIONS),
                     lambda words: words[-1] if words else "",
-                    lambda came: [came.text()] if came.text() else [],
+                    lambda json_field: [json_field.text()] if json_field.text() else [],
                 ),
             ),
             FieldMapping("NonRecursive", "options", _make_flag_option(BIND_NONRECURSIVE)),
@@ -123,7 +123,7 @@ MOUNT_SECTION = SectionConverter(
                 OptionSubsetConverter(
                     frozenset(("exec", "noexec")),
                     lambda words: [[word] for word in words],
-                    lambda came: ["=".join(item.texts()) for item in came.items()],
+                    lambda json_field: ["=".join(item.texts()) for item in json_field.items()],
                 ),
             ),
         ),
@@ -150,13 +150,14 @@ class FileTargetConverter:
 
 
 _FILE_MODE_CONVERTER = ValueConverter(
-    lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 if came.value is None else came.number()
+    lambda mode: 0o444 if mode is None else mode,
+    lambda json_field: 0o444 if json_field.value is None else json_field.number(),
 )
 
 
 def _make_file_section(kind: FileKind) -> SectionConverter:
     noun = kind.value.capitalize()
-    place = nest_fields(
+    file_field = nest_fields(
         "File",
         FieldMapping("Name", "", FileTargetConverter()),
         FieldMapping("UID", "uid", NUMERIC_STRING_CONVERTER, always=True),
@@ -167,7 +168,7 @@ def _make_file_section(kind: FileKind) -> SectionConverter:
         (
             FieldMapping(f"{noun}ID", "name", FileIdConverter(kind)),
             FieldMapping(f"{noun}Name", "name", OutputOnlyConverter()),
-            place,
+            file_field,
         ),
         first=FileReference(kind, ""),
     )
@@ -252,10 +253,10 @@ class RuntimeConverter:
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
         match value.runtime:
             case ProcessSpec(command=command):
-                shown = PROCESS_SECTION.show_fields(value, names)
+                fields = PROCESS_SECTION.show_fields(value, names)
                 program = command[0].rpartition("/")[2].lower() if command else ""
                 return {
-                    **shown,
+                    **fields,
                     "Image": f"{PROCESS_IMAGE_PREFIX}{program}",
                     "Command": [*command[:1]],
                     "Args": [*command[1:]],
@@ -275,8 +276,8 @@ class RuntimeConverter:
                 "update the service with `swarm svc update`"
             )
         if isinstance(current.runtime, GenericSpec):
-            shown = f"{current.runtime.kind.lower()}{GENERIC_IMAGE_SUFFIX}"
-            if image.removesuffix(":latest") != shown:
+            placeholder = f"{current.runtime.kind.lower()}{GENERIC_IMAGE_SUFFIX}"
+            if image.removesuffix(":latest") != placeholder:
                 fields["Image"].refuse("the runtime of a service cannot change; create another service")
             return current
         if image.removesuffix(":latest").endswith(GENERIC_IMAGE_SUFFIX):

@@ -50,9 +50,11 @@ STRING_MAP_CONVERTER = ValueConverter(dict, JsonField.mapping)
 DURATION_CONVERTER = ValueConverter(to_nanoseconds, parse_duration)
 OPTIONAL_DURATION_CONVERTER = ValueConverter(
     lambda value: None if value is None else to_nanoseconds(value),
-    lambda came: None if came.value is None else parse_duration(came),
+    lambda json_field: None if json_field.value is None else parse_duration(json_field),
 )
-NUMERIC_STRING_CONVERTER = ValueConverter(lambda value: str(value or 0), lambda came: _parse_numeric_string(came))
+NUMERIC_STRING_CONVERTER = ValueConverter(
+    lambda value: str(value or 0), lambda json_field: _parse_numeric_string(json_field)
+)
 """The converter for a UID or GID, which is a string in JSON."""
 
 
@@ -71,7 +73,9 @@ def make_unsigned_converter(maximum: int = INT64_MAX) -> ValueConverter:
 
 def make_duration_converter(default_s: float) -> ValueConverter:
     """Return a converter for a duration that defaults to `default_s` seconds if it is missing or null."""
-    return ValueConverter(to_nanoseconds, lambda came: default_s if came.value is None else parse_duration(came))
+    return ValueConverter(
+        to_nanoseconds, lambda json_field: default_s if json_field.value is None else parse_duration(json_field)
+    )
 
 
 def make_enum_converter(default: StrEnum) -> ValueConverter:
@@ -168,19 +172,19 @@ class ModeConverter:
     def read(self, json_field: JsonField, current: ServiceMode, names: NameTranslator) -> ServiceMode:
         fields = json_field.fields()
         fields.refuse_unknown(_MODES_BY_JSON_KEY)
-        found = [key for key in _MODES_BY_JSON_KEY if fields[key].value is not None]
-        if len(found) > 1:
+        modes = [key for key in _MODES_BY_JSON_KEY if fields[key].value is not None]
+        if len(modes) > 1:
             json_field.refuse("must specify only one service mode")
-        if not found or found[0] == "Replicated":
+        if not modes or modes[0] == "Replicated":
             count = fields["Replicated"].fields()["Replicas"]
             return Replicated(1 if count.value is None else count.number())
-        if found[0] == "ReplicatedJob":
+        if modes[0] == "ReplicatedJob":
             job = fields["ReplicatedJob"].fields()
             most = 1 if job["MaxConcurrent"].value is None else job["MaxConcurrent"].number()
             return ReplicatedJob(
                 most, most if job["TotalCompletions"].value is None else job["TotalCompletions"].number()
             )
-        return _MODES_BY_JSON_KEY[found[0]]()
+        return _MODES_BY_JSON_KEY[modes[0]]()
 
 
 # --- names and IDs -------------------------------------------------------------------------------------------------
@@ -214,12 +218,12 @@ class OutputOnlyConverter:
 
 # --- structured strings --------------------------------------------------------------------------------------------
 def _parse_ulimits(json_field: JsonField) -> tuple[str, ...]:
-    found = []
+    ulimits = []
     for item in json_field.items():
         fields = item.fields()
         fields.refuse_unknown(("Name", "Soft", "Hard"))
-        found.append(f"{fields['Name'].text()}={fields['Soft'].number()}:{fields['Hard'].number()}")
-    return tuple(found)
+        ulimits.append(f"{fields['Name'].text()}={fields['Soft'].number()}:{fields['Hard'].number()}")
+    return tuple(ulimits)
 
 
 ULIMITS_CONVERTER = ValueConverter(
@@ -242,24 +246,24 @@ _SELINUX_FIELDS = ("User", "Role", "Type", "Level")
 
 
 def _render_privileges(options: Iterable[str]) -> Json:
-    shown: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for option in options:
         name, _, value = option.partition("=")
         if name == "no-new-privileges":
-            shown["NoNewPrivileges"] = value == "true"
+            result["NoNewPrivileges"] = value == "true"
         elif name == "apparmor" and value == "unconfined":
-            shown["AppArmor"] = {"Mode": "disabled"}
+            result["AppArmor"] = {"Mode": "disabled"}
         elif name == "seccomp":
             is_profile = value.startswith("{")
-            shown["Seccomp"] = {"Mode": "custom" if is_profile else value}
+            result["Seccomp"] = {"Mode": "custom" if is_profile else value}
             if is_profile:
-                shown["Seccomp"]["Profile"] = base64.b64encode(value.encode()).decode()
+                result["Seccomp"]["Profile"] = base64.b64encode(value.encode()).decode()
         elif option == "label=disable":
-            shown.setdefault("SELinuxContext", {})["Disable"] = True
+            result.setdefault("SELinuxContext", {})["Disable"] = True
         elif name == "label":
             part, _, text = value.partition(":")
-            shown.setdefault("SELinuxContext", {})[part.capitalize()] = text
-    return shown
+            result.setdefault("SELinuxContext", {})[part.capitalize()] = text
+    return result
 
 
 def _parse_privileges(json_field: JsonField) -> Iterator[str]:

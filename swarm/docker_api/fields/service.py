@@ -130,11 +130,11 @@ class LegacyNetworksConverter:
 
 # --- tasks ---------------------------------------------------------------------------------------------------------
 def _render_generic_resources(values: tuple[GenericResource, ...]) -> Json:
-    return [{"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.amount}} for each in values]
+    return [{"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.amount}} for resource in values]
 
 
 def _parse_generic_resources(json_field: JsonField) -> tuple[GenericResource, ...]:
-    found = []
+    resources = []
     for item in json_field.items():
         if not item.fields()["NamedResourceSpec"].is_empty:  # Docker accepts this, but no node ever runs the tasks
             item.fields()["NamedResourceSpec"].refuse(
@@ -142,8 +142,8 @@ def _parse_generic_resources(json_field: JsonField) -> tuple[GenericResource, ..
             )
         item.fields().refuse_unknown(("DiscreteResourceSpec",))
         resource = item.fields()["DiscreteResourceSpec"].fields()
-        found.append(GenericResource(resource["Kind"].text(), resource["Value"].number()))
-    return tuple(found)
+        resources.append(GenericResource(resource["Kind"].text(), resource["Value"].number()))
+    return tuple(resources)
 
 
 def _parse_placement_preferences(json_field: JsonField) -> tuple[str, ...]:
@@ -154,9 +154,9 @@ _PREFERENCES_CONVERTER = ValueConverter(
     lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _parse_placement_preferences
 )
 _PLATFORMS_CONVERTER = ValueConverter(
-    lambda values: [{"Architecture": each.architecture, "OS": each.os} for each in values],
-    lambda came: tuple(
-        [Platform(item.fields()["Architecture"].text(), item.fields()["OS"].text()) for item in came.items()]
+    lambda values: [{"Architecture": platform.architecture, "OS": platform.os} for platform in values],
+    lambda json_field: tuple(
+        [Platform(item.fields()["Architecture"].text(), item.fields()["OS"].text()) for item in json_field.items()]
     ),
 )
 RESOURCES_SECTION = SectionConverter(
@@ -293,8 +293,8 @@ def _parse_endpoint_mode(json_field: JsonField) -> EndpointMode:
     """Parse the endpoint mode. `vip` is mapped to `AUTO`, because clients send `vip` whenever the user did not choose a
     mode.
     """
-    found = make_enum_converter(EndpointMode.VIP).from_json(json_field)
-    return EndpointMode.DNSRR if found is EndpointMode.DNSRR else EndpointMode.AUTO
+    mode = make_enum_converter(EndpointMode.VIP).from_json(json_field)
+    return EndpointMode.DNSRR if mode is EndpointMode.DNSRR else EndpointMode.AUTO
 
 
 _ENDPOINT_MODE_CONVERTER = ValueConverter(
@@ -329,5 +329,5 @@ def render_service_spec(spec: ServiceSpec, names: NameTranslator) -> dict[str, A
 def parse_service_spec(body: object, current: ServiceSpec, names: NameTranslator) -> ServiceSpec:
     """Parse a client's service spec and merge it into `current`, which is `BLANK_SERVICE_SPEC` for a new service."""
     check_service_size(body)
-    found: ServiceSpec = SERVICE_SECTION.read(JsonField(body), current, names)
-    return keep_stored_notation(found, current)
+    spec: ServiceSpec = SERVICE_SECTION.read(JsonField(body), current, names)
+    return keep_stored_notation(spec, current)

@@ -98,26 +98,26 @@ class SectionConverter:
 
     def show_fields(self, value: Any, names: NameTranslator) -> dict[str, Json]:
         """Return the object's fields as JSON, even if the object equals `blank`."""
-        shown = {}
+        result = {}
         for field in self.fields:
             item = field.kind.show(_make_attribute_getter(field.attribute)(value), names)
             if item or (field.always and item is not None):
-                shown[field.key] = item
-        return shown
+                result[field.key] = item
+        return result
 
     def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
         if json_field.value is None and (self.blank is not None or self.first is not None):
             # A missing section resets the value, unless the client never saw it because it rendered as empty.
             return self.blank if self.show(current, names) else current
-        found = current if current is not None else self.first
+        result = current if current is not None else self.first
         sent = json_field.fields()
         sent.refuse_unknown(field.key for field in self.fields)
         for field in self.fields:
-            before = _make_attribute_getter(field.attribute)(found)
+            before = _make_attribute_getter(field.attribute)(result)
             after = field.kind.read(sent[field.key], before, names)
             if after is not before:
-                found = _replace_attribute(found, field.attribute, after)
-        return found
+                result = _replace_attribute(result, field.attribute, after)
+        return result
 
 
 def nest_fields(key: str, *fields: FieldMapping) -> FieldMapping:
@@ -138,29 +138,29 @@ class ListConverter:
         return [self.section.show_fields(item, names) for item in value]
 
     def read(self, json_field: JsonField, current: Iterable[Any], names: NameTranslator) -> Any:
-        known: dict[Any, list[Any]] = {}
+        by_identity: dict[Any, list[Any]] = {}
         for item in current:
-            known.setdefault(self.identity(item), []).append(item)
+            by_identity.setdefault(self.identity(item), []).append(item)
         sent = json_field.items()
         for item in sent:
             if item.value is None:
                 item.refuse("expected an object, got null")
         new = [self.section.read(item, self.section.first, names) for item in sent]
-        alike = [known.get(self.identity(item), []) for item in new]
+        alike = [by_identity.get(self.identity(item), []) for item in new]
         # Match unchanged items first, so that a removed item's hidden settings are not inherited by the next one.
-        found = [self._pop_unchanged_item(item, items, names) for item, items in zip(sent, alike, strict=True)]
-        for at, items in enumerate(alike):
-            if found[at] is None:
-                found[at] = self.section.read(sent[at], items.pop(0), names) if items else new[at]
-        return tuple(found)
+        result = [self._pop_unchanged_item(item, items, names) for item, items in zip(sent, alike, strict=True)]
+        for index, items in enumerate(alike):
+            if result[index] is None:
+                result[index] = self.section.read(sent[index], items.pop(0), names) if items else new[index]
+        return tuple(result)
 
     def _pop_unchanged_item(self, json_field: JsonField, items: list[Any], names: NameTranslator) -> Any:
         """Find the item in `items` that the client sent back unchanged, remove it from the list, and return it. Return
         None if no item matches.
         """
-        for at, item in enumerate(items):
+        for index, item in enumerate(items):
             if self.section.read(json_field, item, names) is item:
-                return items.pop(at)
+                return items.pop(index)
         return None
 
 

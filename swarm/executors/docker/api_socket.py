@@ -26,15 +26,19 @@ def substitute_api_socket(spec: ContainerSpec, directory: str, name: str) -> tup
     """Replace mounts of the engine's socket with the socket `name` in `directory`. Return the new spec and the
     container paths that need symlinks to the socket.
     """
-    asked = [mount for mount in spec.mounts if mount.type is MountType.BIND and mount.source in ENGINE_SOCKET_PATHS]
-    if not directory or not asked:
+    socket_mounts = [
+        mount for mount in spec.mounts if mount.type is MountType.BIND and mount.source in ENGINE_SOCKET_PATHS
+    ]
+    if not directory or not socket_mounts:
         return spec, ()
-    others = [mount for mount in spec.mounts if mount not in asked]
+    others = [mount for mount in spec.mounts if mount not in socket_mounts]
     covered = [_resolve_var_run(mount.target) for mount in others]
     links, mounts = [], others
-    for mount in asked:
+    for mount in socket_mounts:
         # A symlink cannot be placed on a read-only root file system or under another mount.
-        if spec.read_only or any(_resolve_var_run(mount.target).is_relative_to(place) for place in covered):
+        if spec.read_only or any(
+            _resolve_var_run(mount.target).is_relative_to(covered_path) for covered_path in covered
+        ):
             mounts = [*mounts, evolve(mount, source=f"{directory}/{name}")]
         else:
             links.append(mount.target)

@@ -43,10 +43,10 @@ async def stat_container_path(engine: RawEngineClient, container: str, path: str
         async with connection.stream:
             if await connection.read_head() != 200:
                 return None
-        found = json.loads(base64.b64decode(connection.get_header("X-Docker-Container-Path-Stat")))
-        if not found["linkTarget"]:
-            return FileStat(found["name"], bool(found["mode"] & GO_FILE_MODE_DIRECTORY_BIT))
-        path = found["linkTarget"]
+        stat = json.loads(base64.b64decode(connection.get_header("X-Docker-Container-Path-Stat")))
+        if not stat["linkTarget"]:
+            return FileStat(stat["name"], bool(stat["mode"] & GO_FILE_MODE_DIRECTORY_BIT))
+        path = stat["linkTarget"]
     return None
 
 

@@ -149,7 +149,7 @@ def _list_bound_ports(workload: Workload, spec: ContainerSpec) -> list[Port]:
 
 
 def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
-    own = {
+    task_labels = {
         LABEL_TASK_ID: workload.task_id,
         LABEL_TASK_NAME: workload.name,
         LABEL_NODE_ID: workload.node_id,
@@ -159,8 +159,8 @@ def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
         LABEL_INHERITED_VOLUMES: "",  # overrides any such label of the image, which could name other tasks' volumes
     }
     if workload.spec.confinement is not None:
-        own[LABEL_STACK] = find_stack(workload.spec)
-    known = {  # Docker Swarm tools look for these: dashboards, log shippers, Portainer's agent
+        task_labels[LABEL_STACK] = find_stack(workload.spec)
+    docker_labels = {  # Docker Swarm tools look for these: dashboards, log shippers, Portainer's agent
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": workload.task_id,
         "com.docker.swarm.task.name": workload.name,
@@ -168,7 +168,7 @@ def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
         "com.docker.swarm.service.id": workload.service_id,
         "com.docker.swarm.service.name": workload.spec.name,
     }
-    return {**spec.labels, **known, **own}
+    return {**spec.labels, **docker_labels, **task_labels}
 
 
 def _build_resource_env(workload: Workload) -> list[str]:
@@ -204,7 +204,7 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
         host["Init"] = spec.init
     if spec.pid is PidMode.HOST:
         host["PidMode"] = "host"
-    gpus = next((it.items for it in workload.generic if it.kind == GPU_RESOURCE_KIND), ())
+    gpus = next((resource.items for resource in workload.generic if resource.kind == GPU_RESOURCE_KIND), ())
     host |= _build_isolation_config(spec.isolation, gpus)
     not_tmpfs = [
         mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _needs_short_mount_syntax(mount)
@@ -313,8 +313,8 @@ def _build_port_bindings(ports: list[Port]) -> JsonObject:
     """
     bindings: dict[str, list[Json]] = {}
     for port in ports:
-        at: JsonObject = {"HostIp": port.address} if port.address else {}
-        bindings.setdefault(_format_port_key(port), []).append({**at, "HostPort": str(port.published or "")})
+        host_ip: JsonObject = {"HostIp": port.address} if port.address else {}
+        bindings.setdefault(_format_port_key(port), []).append({**host_ip, "HostPort": str(port.published or "")})
     return {**bindings}
 
 
@@ -343,7 +343,7 @@ def _format_short_mount(mount: Mount) -> Json:
 
 def _build_mount(mount: Mount) -> Json:
     _check_mount_target(mount)
-    found: JsonObject = {
+    config: JsonObject = {
         "Type": str(mount.type),
         "Source": mount.source,
         "Target": mount.target,
@@ -365,7 +365,7 @@ def _build_mount(mount: Mount) -> Json:
             "CreateMountpoint": BIND_CREATE_SOURCE in mount.options,
         }
         if mount.options:
-            found["BindOptions"] = {key: value for key, value in bind.items() if value}
+            config["BindOptions"] = {key: value for key, value in bind.items() if value}
     else:
         unknown = [
             option
@@ -380,10 +380,10 @@ def _build_mount(mount: Mount) -> Json:
             }
         if mount.subpath:
             volume["Subpath"] = mount.subpath
-        found["VolumeOptions"] = volume
+        config["VolumeOptions"] = volume
     if unknown:
         raise ExecutorError(f"mount {mount.target}: unknown option {unknown[0]!r} for a {mount.type} mount")
-    return found
+    return config
 
 
 def _build_file_mount(workload: Workload, file_reference: FileReference) -> Json:

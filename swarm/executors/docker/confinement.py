@@ -39,7 +39,7 @@ def _require_privilege_unless_allowed(is_allowed: bool, privilege: Privilege) ->
 
 
 def _list_port_privileges(bindings: Mapping[str, list[Mapping[str, str]]]) -> list[Privilege | None]:
-    numbers = {int(one["HostPort"] or 0) for port in bindings.values() for one in port}
+    numbers = {int(binding["HostPort"] or 0) for port in bindings.values() for binding in port}
     return _require_privilege_unless_allowed(numbers.isdisjoint(values.RESERVED_PORTS), Privilege.PORTS)
 
 
@@ -63,7 +63,7 @@ _HOST_CONFIG_CHECKS: Mapping[str, Callable[[Any], list[Privilege | None]]] = {
         names.keys() <= values.ALLOWED_SYSCTLS, Privilege.KERNEL_SETTINGS
     ),
     "Ulimits": lambda limits: _require_privilege_unless_allowed(
-        {one["Name"] for one in limits} <= values.ALLOWED_ULIMITS, Privilege.KERNEL_SETTINGS
+        {limit["Name"] for limit in limits} <= values.ALLOWED_ULIMITS, Privilege.KERNEL_SETTINGS
     ),
     "LogConfig": lambda log: _require_privilege_unless_allowed(
         values.is_local_logging(log["Type"], log["Config"]), Privilege.LOG_DRIVERS
@@ -100,23 +100,23 @@ def find_privileged_settings(
     yield from ((key, Privilege.PRIVILEGED) for key in config if key not in _UNPRIVILEGED_KEYS)
     for key, value in config["HostConfig"].items():
         if key == "NetworkMode":
-            found = _require_privilege_unless_allowed(_is_task_network(workload, value), Privilege.HOST_NAMESPACES)
+            privileges = _require_privilege_unless_allowed(_is_task_network(workload, value), Privilege.HOST_NAMESPACES)
         elif key == "Binds":
-            found = _require_privilege_unless_allowed(
+            privileges = _require_privilege_unless_allowed(
                 value == [f"{resolver_file}:{RESOLVER_FILE}:ro,z"], Privilege.BINDS
             )
         elif key == "Mounts":
-            found = _require_privilege_unless_allowed(
+            privileges = _require_privilege_unless_allowed(
                 all(_is_volume_or_agent_mount(workload, mount) for mount in value), Privilege.BINDS
             )
         elif key == "Devices":
             gpus = {item for resource in workload.generic for item in resource.items}
-            found = [Privilege.GPUS if device["PathOnHost"] in gpus else Privilege.DEVICES for device in value]
+            privileges = [Privilege.GPUS if device["PathOnHost"] in gpus else Privilege.DEVICES for device in value]
         elif key in _HOST_CONFIG_CHECKS:
-            found = _HOST_CONFIG_CHECKS[key](value)
+            privileges = _HOST_CONFIG_CHECKS[key](value)
         else:
-            found = _require_privilege_unless_allowed(key in _UNPRIVILEGED_HOST_KEYS, Privilege.PRIVILEGED)
-        yield from ((f"HostConfig.{key}", privilege) for privilege in found if privilege is not None)
+            privileges = _require_privilege_unless_allowed(key in _UNPRIVILEGED_HOST_KEYS, Privilege.PRIVILEGED)
+        yield from ((f"HostConfig.{key}", privilege) for privilege in privileges if privilege is not None)
 
 
 def _is_task_network(workload: Workload, mode: str) -> bool:
@@ -125,7 +125,7 @@ def _is_task_network(workload: Workload, mode: str) -> bool:
     return mode in (
         "none",
         get_stack_network_name(workload),
-        *(format_bridge_name(place.number) for place in workload.networks),
+        *(format_bridge_name(network.number) for network in workload.networks),
     )
 
 
@@ -136,8 +136,8 @@ def _get_sidecar_target(workload: Workload) -> str:
 
 def _is_volume_or_agent_mount(workload: Workload, mount: Mapping[str, Any]) -> bool:
     """Return whether a mount is a volume, or the agent's own bind mount of a secret, config or CSI volume."""
-    own = (*map(workload.path_of, workload.spec.task.files), *workload.volume_dirs)
-    return mount["Type"] == "volume" or (mount["Type"] == "bind" and mount["Source"] in own)
+    agent_paths = (*map(workload.path_of, workload.spec.task.files), *workload.volume_dirs)
+    return mount["Type"] == "volume" or (mount["Type"] == "bind" and mount["Source"] in agent_paths)
 
 
 def _get_confinement(workload: Workload) -> Confinement | None:
@@ -180,8 +180,8 @@ async def check_container(
     confinement = _get_confinement(workload)
     if confinement is None:
         return
-    for what, privilege in find_privileged_settings(workload, config, resolver_file):
-        _check_privilege_granted(confinement, f"the container's {what}", privilege)
+    for setting, privilege in find_privileged_settings(workload, config, resolver_file):
+        _check_privilege_granted(confinement, f"the container's {setting}", privilege)
     for mount in config["HostConfig"].get("Mounts", ()):
         if mount["Type"] == "volume":
             await _check_volume_allowed(engine, confinement, mount, is_generated=mount["Source"] in generated)
@@ -202,15 +202,15 @@ async def _check_volume_allowed(
     is_foreign = bool(name) and not is_generated and not any(is_in_stack(name, stack) for stack in confinement.stacks)
     if is_foreign:
         _check_privilege_granted(confinement, volume_description, Privilege.FOREIGN_VOLUMES)
-    found = await engine.find("volume", name) if name else None
-    if found is None:
+    volume = await engine.find("volume", name) if name else None
+    if volume is None:
         _check_privilege_granted(
             confinement,
             volume_description,
             classify_volume(declared["Name"], declared["Options"]) if declared else None,
         )
         return
-    privilege = classify_volume(found.get("Driver") or "", found.get("Options") or {})
+    privilege = classify_volume(volume.get("Driver") or "", volume.get("Options") or {})
     if privilege is None or (is_foreign and privilege is Privilege.STORAGE):  # an admin chose the foreign volume
         return
     # A grant covers only what the mount declares. `create_task_volumes` has compared its options with the volume's.
@@ -230,13 +230,13 @@ async def _check_sidecar_target(engine: Engine, mode: str) -> None:
     seen: set[str] = set()
     while mode.startswith(CONTAINER_MODE_PREFIX) and mode not in seen:
         seen.add(mode)
-        found = await engine.find("container", mode.removeprefix(CONTAINER_MODE_PREFIX))
-        if found is None:
+        container_info = await engine.find("container", mode.removeprefix(CONTAINER_MODE_PREFIX))
+        if container_info is None:
             return  # the engine refuses to start the sidecar
-        host, what = found["HostConfig"], f"the network of container {found['Name'].lstrip('/')}"
+        host, subject = container_info["HostConfig"], f"the network of container {container_info['Name'].lstrip('/')}"
         mode = host.get("NetworkMode") or ""
         remedy = "an admin can remove and recreate the sidecar"
         if mode == "host":
-            raise _build_missing_privilege_error(what, Privilege.HOST_NAMESPACES, remedy)
+            raise _build_missing_privilege_error(subject, Privilege.HOST_NAMESPACES, remedy)
         if host.get("Privileged") or Privilege.PRIVILEGED in map(values.classify_capability, host.get("CapAdd") or ()):
-            raise _build_missing_privilege_error(what, Privilege.PRIVILEGED, remedy)
+            raise _build_missing_privilege_error(subject, Privilege.PRIVILEGED, remedy)

@@ -90,7 +90,7 @@ class ContainerExecRunner:
     async def create(self, container: str, program: ExecSpec) -> ContainerExecProcess:
         """Create an exec process without starting it."""
         mark = f"{monotonic_seconds():.6f}-{next(self._marks)}"  # unique among the exec processes on this host
-        wanted = {
+        body = {
             "AttachStdin": program.has_input,
             "AttachStdout": True,
             "AttachStderr": True,
@@ -101,8 +101,8 @@ class ContainerExecRunner:
             "WorkingDir": program.dir,
             "Privileged": program.privileged,
         }
-        made = await self.engine.ask("POST", f"/containers/{container}/exec", wanted)
-        return ContainerExecProcess(self, container, made["Id"], mark, program.has_terminal)
+        response = await self.engine.ask("POST", f"/containers/{container}/exec", body)
+        return ContainerExecProcess(self, container, response["Id"], mark, program.has_terminal)
 
 
 @define(eq=False)
@@ -148,9 +148,9 @@ class ContainerExecProcess:
             await (self._copy_raw_output(output) if self._has_terminal else self._copy_framed_output(output))
         backoff = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S)
         # The Engine API has no call that waits for the end of an exec process, so poll.
-        while (found := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:  # noqa: ASYNC110
+        while (exec_info := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:  # noqa: ASYNC110
             await trio.sleep(backoff.next_delay_s())
-        self._code = int(found["ExitCode"] or 0)
+        self._code = int(exec_info["ExitCode"] or 0)
         return self._code
 
     async def _copy_raw_output(self, output: ExecOutputCallback) -> None:
@@ -223,12 +223,12 @@ class ContainerExecProcess:
         Raises `PermissionError` if the process is not visible, because the engine runs on another host or this daemon
         runs in a container.
         """
-        found = await self._programs.engine.ask("GET", f"/exec/{self._id}/json")
-        if not found["Running"]:
+        exec_info = await self._programs.engine.ask("GET", f"/exec/{self._id}/json")
+        if not exec_info["Running"]:
             return None
-        seen = processes.stat(found["Pid"]) if found.get("Pid") else None
+        seen = processes.stat(exec_info["Pid"]) if exec_info.get("Pid") else None
         # The engine's PID may belong to another namespace, so verify that the process is in the container's cgroup.
-        if seen is None or found["ContainerID"] not in processes.read_cgroup_paths(seen.id.pid):
+        if seen is None or exec_info["ContainerID"] not in processes.read_cgroup_paths(seen.id.pid):
             raise PermissionError
         return seen.id
 

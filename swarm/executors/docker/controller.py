@@ -138,12 +138,12 @@ class DockerController:
         container_to_start, self._own.made = self._own.made, ""
         # `prepare` did not just create the container, so it may already have been started.
         if not container_to_start:
-            found = await self._inspect()
-            if found is None:
+            container_info = await self._inspect()
+            if container_info is None:
                 raise self._make_container_removed_error()
-            if found["State"]["Status"] == CREATED_STATE:
+            if container_info["State"]["Status"] == CREATED_STATE:
                 await self._own.set_file_permissions()  # the files are recreated after a reboot
-                container_to_start = found["Id"]
+                container_to_start = container_info["Id"]
         if container_to_start:
             await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
             await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
@@ -183,11 +183,12 @@ class DockerController:
         Raises `TaskExited` if the container had to be stopped. This happens when it becomes unhealthy, or when the
         container whose network it shares exits.
         """
-        found = (await self._get_observation()).found
-        if self._sidecar_target is None or not self._sidecar_target.is_task or found is None:
+        container_info = (await self._get_observation()).found
+        if self._sidecar_target is None or not self._sidecar_target.is_task or container_info is None:
             return await self._wait_for_exit(enforce_health=True)
         outcome = await race(
-            partial(self._wait_for_exit, enforce_health=True), partial(self._sidecar_target.wait_for_exit, found)
+            partial(self._wait_for_exit, enforce_health=True),
+            partial(self._sidecar_target.wait_for_exit, container_info),
         )
         if isinstance(outcome, Exit):
             return outcome
@@ -200,23 +201,23 @@ class DockerController:
         """
         while True:
             seen = await self._get_observation()
-            found = seen.found
-            if found is None:
+            container_info = seen.found
+            if container_info is None:
                 return Exit(None, "the container was removed outside of swarm")
             if enforce_health:
-                await self._stop_if_unhealthy(found)
-            if found["State"]["Status"] in (*EXITED_STATES, CREATED_STATE):
-                return self._get_exit_status(found)
+                await self._stop_if_unhealthy(container_info)
+            if container_info["State"]["Status"] in (*EXITED_STATES, CREATED_STATE):
+                return self._get_exit_status(container_info)
             await (self._wait_for_health_change(seen) if enforce_health else seen.changed.wait())
 
     # --- stopping --------------------------------------------------------------------------------------------------
     @_redact_errors
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
-        found = (await self._get_observation()).found
-        if found is None or not is_running(found):
+        container_info = (await self._get_observation()).found
+        if container_info is None or not is_running(container_info):
             return await self._wait_for_exit()
-        await self._signal_container(found["Id"], found["Config"].get("StopSignal") or "SIGTERM")
+        await self._signal_container(container_info["Id"], container_info["Config"].get("StopSignal") or "SIGTERM")
         with trio.move_on_after(get_stop_grace_s(self._spec)):
             return await self._wait_for_exit()
         await self.terminate()
@@ -225,10 +226,10 @@ class DockerController:
     @_redact_errors
     async def terminate(self) -> None:
         """Kill the container, and return once the engine has reported its exit."""
-        found = (await self._observe_container()).found
-        if found is None or not is_running(found):
+        container_info = (await self._observe_container()).found
+        if container_info is None or not is_running(container_info):
             return
-        await self._signal_container(found["Id"], "SIGKILL")
+        await self._signal_container(container_info["Id"], "SIGKILL")
         with trio.move_on_after(KILL_WAIT_TIMEOUT_S) as waiting:
             await self._wait_for_exit()
         if waiting.cancelled_caught:
@@ -240,9 +241,9 @@ class DockerController:
     async def remove(self) -> None:
         """Kill and remove the container and its anonymous volumes. Named volumes are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
-        found = (await self._get_observation()).found
-        if found is not None:
-            await remove_container(self._engine, found["Id"], found["Config"]["Labels"])
+        container_info = (await self._get_observation()).found
+        if container_info is not None:
+            await remove_container(self._engine, container_info["Id"], container_info["Config"]["Labels"])
         self._services.changes.notify(self._workload.task_id)
         await self._services.stack_bridges.release(get_stack_network_name(self._workload))
 
@@ -310,16 +311,16 @@ class DockerController:
         """Wait until the container is healthy or has exited successfully. An unhealthy container is stopped."""
         while True:
             seen = await self._observe_container()
-            found = seen.found
-            if found is None:
+            container_info = seen.found
+            if container_info is None:
                 raise ExecutorError(f"container {self._name} was removed outside of swarm before it was healthy")
-            await self._stop_if_unhealthy(found, is_starting=True)
-            if found["State"]["Status"] in EXITED_STATES:
-                exit = self._get_exit_status(found)
+            await self._stop_if_unhealthy(container_info, is_starting=True)
+            if container_info["State"]["Status"] in EXITED_STATES:
+                exit = self._get_exit_status(container_info)
                 if exit.code == 0:
                     return  # a job may finish before its first probe
                 raise TaskExited(f"the container exited with code {exit.code} before it was healthy", exit)
-            if get_health_state(found).get("Status") == "healthy":
+            if get_health_state(container_info).get("Status") == "healthy":
                 return
             await self._wait_for_health_change(seen)
 
@@ -348,7 +349,7 @@ class DockerController:
             ports = parse_bound_ports(container_info)
         addresses = list_container_addresses(container_info, self._workload.networks)
         note = self._services.warnings.pop(self._workload.task_id, "")
-        place = find_reachable_address(container_info, self._workload.networks)
+        address = find_reachable_address(container_info, self._workload.networks)
         volumes = list_image_volumes(container_info, self._spec.mounts)
         return Running(
             int(container_info["State"]["Pid"]),
@@ -356,7 +357,7 @@ class DockerController:
             tuple(ports),
             addresses,
             note,
-            place,
+            address,
             get_custom_hostname(container_info),
             volumes,
         )
@@ -374,15 +375,15 @@ class DockerController:
     async def _start_log_reader(self, options: LogOptions, log_buffer: LogBuffer) -> bool:
         while True:
             changed = self._services.changes.subscribe(self._workload.task_id)
-            found = await self._own.inspect()
-            if found is None:
+            container_info = await self._own.inspect()
+            if container_info is None:
                 return False
-            if found["State"]["Status"] != CREATED_STATE:
+            if container_info["State"]["Status"] != CREATED_STATE:
                 break
-            if not options.follow or found["State"].get("Error"):
+            if not options.follow or container_info["State"].get("Error"):
                 return False
             await changed.wait()
-        await self._services.read(log_buffer, found["Id"], options, bool(found["Config"]["Tty"]))
+        await self._services.read(log_buffer, container_info["Id"], options, bool(container_info["Config"]["Tty"]))
         return True
 
 

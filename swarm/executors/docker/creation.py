@@ -97,7 +97,7 @@ class TaskContainer:
         self._spec = spec
         self._sidecar_target = companion
         self.name = workload.name
-        self._networks = [format_bridge_name(place.number) for place in workload.networks]
+        self._networks = [format_bridge_name(network.number) for network in workload.networks]
         self._resolver_file = services.networks.get_resolv_conf_path(workload.networks, spec.dns_options)
         self._config = build_container_config(
             apply_quota_caps(workload), spec, "".join(self._networks[:1]), self._resolver_file
@@ -111,7 +111,7 @@ class TaskContainer:
     async def prepare(self) -> None:
         """Create the container, pulling its image if necessary, and attach it to its networks."""
         listed = await self._services.listings.list_service_containers(self._workload.service_id)
-        if all(one["Labels"][LABEL_TASK_ID] != self._workload.task_id for one in listed):
+        if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
             await self._provision_container(listed)
         await self._attach_extra_networks()
 
@@ -156,19 +156,19 @@ class TaskContainer:
 
     async def _name_refers_to_image(self, name: str, image: str) -> bool:
         """Return True if `name` refers to the image whose ID is `image`."""
-        found = await self._engine.find("image", name)
-        return found is not None and found["Id"] == image
+        image_info = await self._engine.find("image", name)
+        return image_info is not None and image_info["Id"] == image
 
     async def _attach_extra_networks(self) -> None:
         """Attach the container to its remaining networks. Older engines accept only one network when a container is
         created.
         """
-        found = await self.inspect() if self._networks[1:] else None
-        if found is None or found["State"]["Status"] != CREATED_STATE:
+        container_info = await self.inspect() if self._networks[1:] else None
+        if container_info is None or container_info["State"]["Status"] != CREATED_STATE:
             return
         for network in self._networks[1:]:
-            if network not in found["NetworkSettings"]["Networks"]:
-                await self._engine.call(methodcaller("connect_container_to_network", found["Id"], network))
+            if network not in container_info["NetworkSettings"]["Networks"]:
+                await self._engine.call(methodcaller("connect_container_to_network", container_info["Id"], network))
 
     async def set_file_permissions(self) -> None:
         """Set the owner and mode of the task's secrets and configs. If the engine uses user namespace remapping, the
@@ -195,9 +195,9 @@ class TaskContainer:
         create = methodcaller("create_container_from_config", config, self.name)
         try:
             async with self._services.stack_bridges.hold(get_stack_network_name(self._workload)):
-                made = await self._engine.call(create, failing_is_final=True)
-            self.made = str(made["Id"])
-            self._services.warnings[self._workload.task_id] = "; ".join(made.get("Warnings") or ())
+                response = await self._engine.call(create, failing_is_final=True)
+            self.made = str(response["Id"])
+            self._services.warnings[self._workload.task_id] = "; ".join(response.get("Warnings") or ())
         except EngineRefused as error:
             if error.is_missing:
                 raise
@@ -227,13 +227,13 @@ class TaskContainer:
         belong to the task.
         """
         try:
-            found = await self._engine.inspect("container", self.name)
+            container_info = await self._engine.inspect("container", self.name)
         except EngineRefused as error:
             if error.is_missing and NO_SUCH_CONTAINER_MESSAGE in str(error).lower():
                 return None
             raise
-        labels = found["Config"].get("Labels") or {}
-        return found if labels.get(LABEL_TASK_ID) == self._workload.task_id else None
+        labels = container_info["Config"].get("Labels") or {}
+        return container_info if labels.get(LABEL_TASK_ID) == self._workload.task_id else None
 
 
 add_released_names(__name__)

@@ -88,10 +88,10 @@ class Demultiplexer:
 
     def _parse_frame(self, stream: Stream, payload: bytes) -> Iterator[LogLine]:
         """Parse one frame. Every frame starts with a timestamp, even in the middle of a line."""
-        at, start = self._parse_timestamp_at(payload, 0)
+        timestamp, start = self._parse_timestamp_at(payload, 0)
         line = self._partial_lines.get(stream)
         if line is None:
-            line = self._partial_lines[stream] = _PartialLine(at)
+            line = self._partial_lines[stream] = _PartialLine(timestamp)
         self.pieces += 1
         while (end := payload.find(b"\n", start)) >= 0:
             line.data += payload[start:end]
@@ -100,8 +100,8 @@ class Demultiplexer:
                 del self._partial_lines[stream]
                 return
             self.pieces += 1
-            at, start = self._parse_timestamp_at(payload, end + 1)
-            line = self._partial_lines[stream] = _PartialLine(at)
+            timestamp, start = self._parse_timestamp_at(payload, end + 1)
+            line = self._partial_lines[stream] = _PartialLine(timestamp)
         line.data += payload[start:]
         yield from self._split_long_line(stream, line)
 
@@ -116,15 +116,15 @@ class Demultiplexer:
                 # The timestamp may be incomplete, so wait for more data.
                 if len(data) - start < TIMESTAMP_BYTES_MAX and b"\n" not in data[start:] and not is_end:
                     break
-                at, start = self._parse_timestamp_at(data, start)
-                line.at, line.piece = line.at or at, 0
+                timestamp, start = self._parse_timestamp_at(data, start)
+                line.at, line.piece = line.at or timestamp, 0
                 self.pieces += 1
-            room = ENGINE_LINE_FRAGMENT_BYTES - line.piece
-            end = data.find(b"\n", start, start + room + 1)
-            taken = data[start : end if end >= 0 else start + room]
-            line.data += taken
-            line.piece += len(taken)
-            start += len(taken)
+            remaining = ENGINE_LINE_FRAGMENT_BYTES - line.piece
+            end = data.find(b"\n", start, start + remaining + 1)
+            fragment = data[start : end if end >= 0 else start + remaining]
+            line.data += fragment
+            line.piece += len(fragment)
+            start += len(fragment)
             if end >= 0:
                 start += 1
                 if line.data.endswith(b"\r"):
@@ -148,18 +148,18 @@ class Demultiplexer:
         """Parse the timestamp at offset `start`, and return (time, offset of the text that follows). Return (0,
         `start`) if there is no timestamp.
         """
-        found = _TIMESTAMP_PATTERN.match(data, start)
-        if found is None:
+        match = _TIMESTAMP_PATTERN.match(data, start)
+        if match is None:
             return Instant(0.0), start
-        second, fraction = data[start : start + 19], data[start + 19 : found.end() - 2]
+        second, fraction = data[start : start + 19], data[start + 19 : match.end() - 2]
         try:
-            if data[found.end() - 2] != ord("Z"):
-                return parse_time(data[start : found.end() - 1].decode()), found.end()
+            if data[match.end() - 2] != ord("Z"):
+                return parse_time(data[start : match.end() - 1].decode()), match.end()
             if second != self._cached_second_text:
                 self._cached_second_time, self._cached_second_text = parse_time(second.decode() + "Z"), second
         except (ValueError, OverflowError):  # matches the pattern but is invalid, such as 2026-13-01
             return Instant(0.0), start
-        return Instant(self._cached_second_time + float(fraction or b"0")), found.end()
+        return Instant(self._cached_second_time + float(fraction or b"0")), match.end()
 
 
 def parse_time(text: str) -> Instant:
@@ -173,8 +173,8 @@ def parse_time(text: str) -> Instant:
     for sign in "+-":
         digits = digits.partition(sign)[0]
     zone = fraction[len(digits) :]
-    whole = datetime.fromisoformat(seconds + zone.replace("Z", "+00:00"))
-    return Instant(whole.replace(tzinfo=whole.tzinfo or UTC).timestamp() + float(f"0.{digits}"))
+    parsed = datetime.fromisoformat(seconds + zone.replace("Z", "+00:00"))
+    return Instant(parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp() + float(f"0.{digits}"))
 
 
 def format_time(at: Instant) -> str:

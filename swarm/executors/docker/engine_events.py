@@ -59,8 +59,8 @@ class ContainerChangeNotifier:
 
     def notify_all_but(self, unchanged: Iterable[TaskId]) -> None:
         """Wake the waiters of every task not in `unchanged`."""
-        kept = frozenset(unchanged)
-        for task_id in [task_id for task_id in self._waiting if task_id not in kept]:
+        unchanged_ids = frozenset(unchanged)
+        for task_id in [task_id for task_id in self._waiting if task_id not in unchanged_ids]:
             self.notify(task_id)
 
 
@@ -92,9 +92,9 @@ class EngineEventWatcher:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reconcile_periodically)
             while True:
-                began = trio.current_time()
+                started_at = trio.current_time()
                 await self._follow_event_stream()
-                if trio.current_time() - began > RECONNECT_DELAY_MAX_S:
+                if trio.current_time() - started_at > RECONNECT_DELAY_MAX_S:
                     backoff.reset()
                 else:
                     backoff.increase()
@@ -147,7 +147,9 @@ class EngineEventWatcher:
                 yield partial(self._handle_event, parse_event(line))
 
     def _notify_changed(self, containers: list[dict[str, Any]]) -> None:
-        unchanged = [TaskId(each["Labels"][LABEL_TASK_ID]) for each in containers if not may_have_changed(each)]
+        unchanged = [
+            TaskId(container["Labels"][LABEL_TASK_ID]) for container in containers if not may_have_changed(container)
+        ]
         self._changes.notify_all_but(unchanged)
 
     def _handle_event(self, event: Mapping[str, Any]) -> None:

@@ -159,10 +159,10 @@ class DockerExecutor(LeaseGuardMixin):
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         if self._gpus is None:
             self._gpus = await threads.run_sync(find_gpus, abandon_on_cancel=True)
-        own = {resource.kind for resource in base.resources.generic}
+        declared_kinds = {resource.kind for resource in base.resources.generic}
         gpus = (
             (GenericResource(GPU_RESOURCE_KIND, len(self._gpus), self._gpus),)
-            if self._gpus and GPU_RESOURCE_KIND not in own
+            if self._gpus and GPU_RESOURCE_KIND not in declared_kinds
             else ()
         )
         resources = evolve(
@@ -200,18 +200,18 @@ class DockerExecutor(LeaseGuardMixin):
 
     async def known_tasks(self) -> frozenset[TaskId]:
         """Return the IDs of this node's tasks that have a container, whether running or not."""
-        found = await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
-        return frozenset(TaskId(container["Labels"][LABEL_TASK_ID]) for container in found)
+        containers = await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
+        return frozenset(TaskId(container["Labels"][LABEL_TASK_ID]) for container in containers)
 
     async def strays(self) -> tuple[StrayTask, ...]:
         """Return the stray tasks on this engine. A stray task has a running container but belongs to another node that
         uses, or once used, the same engine.
         """
-        found = await fetch_task_containers(self._engine, LABEL_NODE_ID)
+        containers = await fetch_task_containers(self._engine, LABEL_NODE_ID)
         return tuple(
-            parse_stray_task(one["Labels"])
-            for one in found
-            if one["Labels"][LABEL_NODE_ID] != self._node_id and one["State"] == "running"
+            parse_stray_task(container["Labels"])
+            for container in containers
+            if container["Labels"][LABEL_NODE_ID] != self._node_id and container["State"] == "running"
         )
 
     async def end_stray(self, task_id: TaskId) -> None:
@@ -224,11 +224,11 @@ class DockerExecutor(LeaseGuardMixin):
 
     async def discard(self, task_id: TaskId) -> None:
         """Kill and remove all containers of the task."""
-        found = await self._engine.call(partial(list_containers, label=f"{LABEL_TASK_ID}={task_id}"))
-        for container in found:
+        containers = await self._engine.call(partial(list_containers, label=f"{LABEL_TASK_ID}={task_id}"))
+        for container in containers:
             await remove_container(self._engine, container["Id"], container["Labels"])
         self._changes.notify(task_id)
-        if found:
+        if containers:
             await self._stack_bridges.sweep()
 
     async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
@@ -285,8 +285,8 @@ class DockerExecutor(LeaseGuardMixin):
                 "--at-most-one requires a local Docker Engine: this node cannot kill a container on a remote engine "
                 "when the task's lease expires"
             )
-        found = await self._engine.inspect("container", workload.name)
-        return TaskProcessMarkers(str(found["Id"]))
+        container_info = await self._engine.inspect("container", workload.name)
+        return TaskProcessMarkers(str(container_info["Id"]))
 
     async def run(self) -> None:
         """Follow the engine's events and keep networks connected. Image pulls and log readers also run in this method's
@@ -300,14 +300,14 @@ class DockerExecutor(LeaseGuardMixin):
             nursery.start_soon(self._stack_bridges.run_sweep_loop)
 
     async def _check_network_support(self) -> str:
-        why = await self._networks.find_unsupported_reason()
-        if why != self._logged_network_problem:
-            if why:
-                log.info("containers cannot attach to cluster networks on this node: %s", why)
+        reason = await self._networks.find_unsupported_reason()
+        if reason != self._logged_network_problem:
+            if reason:
+                log.info("containers cannot attach to cluster networks on this node: %s", reason)
             else:
                 log.info("containers can attach to cluster networks on this node")
-        self._logged_network_problem = why
-        return why
+        self._logged_network_problem = reason
+        return reason
 
     def _handle_container_start(self, task_id: TaskId, container: str) -> None:
         assert self._nursery is not None, "the executor's nursery must be open while events are handled"
@@ -325,15 +325,19 @@ class DockerExecutor(LeaseGuardMixin):
         if self._changes.is_awaited(task_id):
             return
         try:
-            found = await self._engine.inspect("container", container)
-            labels = found["Config"]["Labels"]
-            copied = partial(has_inherited_task_labels, names=(found["Name"],), image=found["Image"], labels=labels)
+            container_info = await self._engine.inspect("container", container)
+            labels = container_info["Config"]["Labels"]
+            copied = partial(
+                has_inherited_task_labels, names=(container_info["Name"],), image=container_info["Image"], labels=labels
+            )
             if (
-                is_running(found)
-                and found["State"]["FinishedAt"] > found["Created"]
+                is_running(container_info)
+                and container_info["State"]["FinishedAt"] > container_info["Created"]
                 and not await self._engine.call(copied, is_read=True)
             ):
-                log.warning("stopping container %s, which was restarted after its task had ended", found["Name"])
+                log.warning(
+                    "stopping container %s, which was restarted after its task had ended", container_info["Name"]
+                )
                 await self._engine.call(lambda api: api.stop(container))
         except ExecutorError as error:
             log.info("cannot inspect newly started container %s: %s", container, error)
@@ -342,8 +346,8 @@ class DockerExecutor(LeaseGuardMixin):
         return await self._images.pull(image, registry_auth, await self._get_nursery())
 
     async def _start_log_reader(self, log_buffer: LogBuffer, container: str, options: LogOptions, tty: bool) -> None:
-        home = await self._get_nursery()
-        home.start_soon(partial(self._logs.read, log_buffer, container, options, tty=tty))
+        nursery = await self._get_nursery()
+        nursery.start_soon(partial(self._logs.read, log_buffer, container, options, tty=tty))
 
     async def _get_nursery(self) -> trio.Nursery:
         """Return the nursery of `run`, waiting until it is open. The agent calls `run` once for the lifetime of the

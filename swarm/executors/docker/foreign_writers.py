@@ -57,8 +57,12 @@ def ran_concurrently(last: ContainerInfo, other: ContainerInfo) -> bool:
 
     The engine keeps a container's previous finish time when it restarts the container, for example after a reboot.
     """
-    mine, its = last["State"], other["State"]
-    return is_running(dict(last)) or its["StartedAt"] < mine["FinishedAt"] or its["FinishedAt"] > mine["StartedAt"]
+    last_state, its = last["State"], other["State"]
+    return (
+        is_running(dict(last))
+        or its["StartedAt"] < last_state["FinishedAt"]
+        or its["FinishedAt"] > last_state["StartedAt"]
+    )
 
 
 def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
@@ -71,8 +75,8 @@ def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
     if LABEL_SERVICE_NAME in labels:
         return f"{name} of another cluster", f"swarm svc scale {quote(labels[LABEL_SERVICE_NAME])}=0 # in that cluster"
     if service := labels.get("com.docker.swarm.service.name"):
-        is_numbered, known = name.removeprefix(f"{service}.").partition(".")[0].isdecimal(), quote(service)
-        return f"{name} of Docker Swarm", f"docker service {f'scale {known}=0' if is_numbered else f'rm {known}'}"
+        is_numbered, quoted = name.removeprefix(f"{service}.").partition(".")[0].isdecimal(), quote(service)
+        return f"{name} of Docker Swarm", f"docker service {f'scale {quoted}=0' if is_numbered else f'rm {quoted}'}"
     if project := labels.get("com.docker.compose.project"):
         services = filter(None, [labels.get("com.docker.compose.service", "")])
         return f"{name} of Docker Compose", " ".join(
@@ -94,9 +98,9 @@ async def check_no_foreign_writer(
         return
     find = partial(_describe_write_conflict, container=container, service_id=workload.service_id, cluster_id=cluster_id)
     with treat_refusals_as_temporary():
-        found = await engine.call(find, is_read=True)
-    if found:
-        raise TemporaryError(found)
+        conflict = await engine.call(find, is_read=True)
+    if conflict:
+        raise TemporaryError(conflict)
 
 
 def _describe_write_conflict(api: APIClient, container: str, service_id: str, cluster_id: str) -> str:
@@ -104,20 +108,20 @@ def _describe_write_conflict(api: APIClient, container: str, service_id: str, cl
     no conflict. This call blocks.
     """
     inspect: Callable[[str], dict[str, Any]] = api.inspect_container
-    foreign = [one for one in api.containers() if is_foreign_container(one.get("Labels") or {}, cluster_id)]
-    if not any(find_writable_paths(one, {}) for one in foreign):
+    foreign = [other for other in api.containers() if is_foreign_container(other.get("Labels") or {}, cluster_id)]
+    if not any(find_writable_paths(other, {}) for other in foreign):
         return ""
     devices = _list_volume_devices(api)
     writable_paths = find_writable_paths(inspect(container), devices)
     earlier = api.containers(all=True, filters={"label": [f"{LABEL_SERVICE_ID}={service_id}"]})
-    ran = [one for one in earlier if one["Id"] != container and one["State"] != CREATED_STATE]
+    ran = [other for other in earlier if other["Id"] != container and other["State"] != CREATED_STATE]
     for other in foreign:
         shared = writable_paths.keys() & find_writable_paths(other, devices).keys()
         if not shared:
             continue
         last = max(
-            (one for one in ran if shared & find_writable_paths(one, devices).keys()),
-            key=lambda it: it["Created"],
+            (other for other in ran if shared & find_writable_paths(other, devices).keys()),
+            key=lambda other: other["Created"],
             default=None,
         )
         # A container that already ran alongside the service's previous one is tolerated.
@@ -134,8 +138,8 @@ def _describe_write_conflict(api: APIClient, container: str, service_id: str, cl
 def _list_volume_devices(api: APIClient) -> dict[str, str]:
     """Map each volume that is backed by a host path to that path."""
     volumes = api.volumes().get("Volumes") or ()
-    found = {one["Name"]: str((one.get("Options") or {}).get("device") or "") for one in volumes}
-    return {name: device for name, device in found.items() if device.startswith("/")}
+    devices = {volume["Name"]: str((volume.get("Options") or {}).get("device") or "") for volume in volumes}
+    return {name: device for name, device in devices.items() if device.startswith("/")}
 
 
 add_released_names(__name__)

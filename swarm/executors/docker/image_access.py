@@ -35,20 +35,20 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
     """
     if workload.spec.confinement is None:
         return
-    found = await engine.find("image", image)
-    if found is None or _was_image_pulled(found):
+    image_info = await engine.find("image", image)
+    if image_info is None or _was_image_pulled(image_info):
         return
     if not isinstance(workload, ConfinedWorkload):
         raise ExecutorError(
             f"image {image} is a local image, and no manager is available to determine which stack it belongs to"
         )
-    tags = _list_image_names(found, "RepoTags")
+    tags = _list_image_names(image_info, "RepoTags")
     # A reference by tag is evaluated by that tag alone, so that the result does not depend on other names on this node.
     names = [tag for tag in tags if to_familiar_name(tag) == to_familiar_name(image)] or tags
     try:
         await workload.authorize_image(workload.task_id, tuple(names))
     except ExecutorError:
-        if not await _is_in_registry(engine, found):
+        if not await _is_in_registry(engine, image_info):
             raise
 
 
@@ -56,8 +56,10 @@ async def is_local_tag(engine: Engine, image: str) -> bool:
     """Return True if `image` is the tag of an image that was built or loaded on this host. Pulling such a tag would
     reassign it to a different image.
     """
-    found = None if "@" in image else await engine.find("image", image)
-    return found is not None and (not _list_registry_digests(found) or bool((found.get("Identity") or {}).get("Build")))
+    image_info = None if "@" in image else await engine.find("image", image)
+    return image_info is not None and (
+        not _list_registry_digests(image_info) or bool((image_info.get("Identity") or {}).get("Build"))
+    )
 
 
 def _list_image_names(image_info: Mapping[str, Any], key: str) -> list[str]:

@@ -183,10 +183,10 @@ def encode_local_credentials(image: str) -> str:
     Return an empty string if there are none.
     """
     try:
-        found = load_registry_credentials(image)
+        credentials = load_registry_credentials(image)
     except ExecutorError as error:
         raise ExecutorError(f"the credentials for image {image} cannot be read: {error}") from None
-    return base64.urlsafe_b64encode(json.dumps(found, sort_keys=True).encode()).decode() if found else ""
+    return base64.urlsafe_b64encode(json.dumps(credentials, sort_keys=True).encode()).decode() if credentials else ""
 
 
 def find_pull_error(progress: Iterable[Any]) -> str:
@@ -213,12 +213,12 @@ def parse_auth(registry_auth: str) -> EngineAuthConfig | None:
     if not registry_auth:
         return None
     try:
-        found = json.loads(base64.urlsafe_b64decode(registry_auth))
+        credentials = json.loads(base64.urlsafe_b64decode(registry_auth))
     except (binascii.Error, ValueError, RecursionError):
-        found = None
-    if not isinstance(found, dict):
+        credentials = None
+    if not isinstance(credentials, dict):
         raise ExecutorError("the registry credentials are not a base64-encoded JSON object")
-    return found
+    return credentials
 
 
 add_released_names(__name__)

@@ -107,10 +107,12 @@ def _failed_in_start_period(container_info: dict[str, Any]) -> bool:
     probes = (get_health_state(container_info).get("Log") or [])[-retries:]
     if not check.get("StartPeriod") or not probes:
         return False
-    began = datetime.fromisoformat(probes[0]["Start"]) - datetime.fromisoformat(container_info["State"]["StartedAt"])
+    first_probe_delay = datetime.fromisoformat(probes[0]["Start"]) - datetime.fromisoformat(
+        container_info["State"]["StartedAt"]
+    )
     # The engine's log keeps five probes. Each older one began at least one interval before the next.
     earlier_ns = (retries - len(probes)) * (check.get("Interval") or DEFAULT_HEALTH_INTERVAL_NS)
-    return bool(began.total_seconds() * 1e9 - earlier_ns < check["StartPeriod"])
+    return bool(first_probe_delay.total_seconds() * 1e9 - earlier_ns < check["StartPeriod"])
 
 
 def get_health_retries(found: dict[str, Any]) -> int:
@@ -156,14 +158,14 @@ def describe_start_failure(
     """
     if _PORT_USED_BY_PROGRAM_TEXT not in text and _PORT_USED_BY_CONTAINER_TEXT not in text:
         return f"cannot start the container: {_ENDPOINT_ERROR_PREFIX_PATTERN.sub('', text)}"
-    wanted, node_name = frozenset(map(str, published)), hostname or "this node"
+    ports, node_name = frozenset(map(str, published)), hostname or "this node"
     # The host port appears first in the engine's message.
-    busy_port = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
+    busy_port = next((port for port in re.findall(r":(\d+)\b", text) if port in ports), None)
     if busy_port is None:
         owner_kind = "container" if _PORT_USED_BY_CONTAINER_TEXT in text else "program"
         return f"a published port is in use on {node_name} by another {owner_kind}"
     for container in listed:
-        if any(each.get("PublicPort") == int(busy_port) for each in container.get("Ports") or ()):
+        if any(binding.get("PublicPort") == int(busy_port) for binding in container.get("Ports") or ()):
             return f"port {busy_port} is in use on {node_name} by container {container['Names'][0].lstrip('/')}"
     if _PORT_USED_BY_CONTAINER_TEXT in text:
         return f"port {busy_port} is in use on {node_name} by another container"

@@ -88,12 +88,12 @@ async def fetch_task_containers(engine: Engine, label: str) -> list[dict[str, An
 
 def list_containers(api: APIClient, label: str) -> list[dict[str, Any]]:
     """Return all task containers that have this label, whether running or not."""
-    found: list[dict[str, Any]] = api.containers(all=True, filters={"label": [label]})
+    containers: list[dict[str, Any]] = api.containers(all=True, filters={"label": [label]})
     return [
-        one
-        for one in found
-        if LABEL_TASK_ID in one["Labels"]
-        and not has_inherited_task_labels(api, one["Names"] or (), one["ImageID"], one["Labels"])
+        container
+        for container in containers
+        if LABEL_TASK_ID in container["Labels"]
+        and not has_inherited_task_labels(api, container["Names"] or (), container["ImageID"], container["Labels"])
     ]
 
 

@@ -86,13 +86,13 @@ class LogBuffer:
         thread.
         """
         for lines in batches:
-            found = list(lines)
+            batch = list(lines)
             with self._lock:
                 if self._is_abandoned:
                     return False
-                self._lines.extend(found)
+                self._lines.extend(batch)
                 is_full = len(self._lines) >= READ_AHEAD_LINES_MAX
-                if found and not self._is_waking:
+                if batch and not self._is_waking:
                     self._is_waking = True
                     self._token.run_sync_soon(self._wake_consumer)
             if is_full:
@@ -211,10 +211,10 @@ class _ContainerLogSession:
                 evolve(options, tail=pieces), demultiplexer, include_partial_line=not self.options.follow
             )
             lines = [line for batch in batches for line in batch]
-            found = take_last_lines(lines, count)
+            tail = take_last_lines(lines, count)
             if demultiplexer.pieces < pieces or sum(map(count_line_ends, lines)) > count:
                 deque(self.sent.track(lines), maxlen=0)  # lines before the tail also count as returned
-                return found
+                return tail
             pieces *= 8
 
     def _read_unreturned_lines(self, *, follow: bool) -> Iterator[Iterable[LogLine]]:

@@ -56,11 +56,11 @@ def redact_share_credentials(text: str, workload: Workload, mounts: Iterable[Mou
 
 
 def _redact_after_marker(marker: re.Pattern[str], text: str) -> str:
-    found = marker.search(text)
-    if found is None:
+    match = marker.search(text)
+    if match is None:
         return text
-    cause = _ERRNO_TEXT_PATTERN.search(text, found.end())
-    return text[: found.end()] + REDACTED + (cause.group() if cause else "")
+    cause = _ERRNO_TEXT_PATTERN.search(text, match.end())
+    return text[: match.end()] + REDACTED + (cause.group() if cause else "")
 
 
 def _list_credential_values(mount: Mount, workload: Workload) -> Iterator[str]:

@@ -80,12 +80,12 @@ def _parse_auth_entry(name: str, entry: object) -> EngineAuthConfig:
 
 def _read_auth_config_variable() -> Mapping[str, Any]:
     try:
-        found = json.loads(os.environ.get(AUTH_CONFIG_VARIABLE) or "{}")
+        config = json.loads(os.environ.get(AUTH_CONFIG_VARIABLE) or "{}")
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
+        config = None
+    if not isinstance(config, dict):
         raise ExecutorError(f"the variable {AUTH_CONFIG_VARIABLE} is not a JSON object")
-    return found
+    return config
 
 
 def _query_credential_helper(config: Mapping[str, Any], registry: str) -> EngineAuthConfig:
@@ -96,10 +96,10 @@ def _query_credential_helper(config: Mapping[str, Any], registry: str) -> Engine
     from docker.errors import DockerException
 
     helpers = config.get("credHelpers")
-    found = auth.AuthConfig(
+    auth_config = auth.AuthConfig(
         {"credsStore": config.get("credsStore"), "credHelpers": helpers if isinstance(helpers, dict) else {}}
     )
-    name = found.get_credential_store(registry)
+    name = auth_config.get_credential_store(registry)
     if not name:
         return {}
     if shutil.which(f"{CREDENTIAL_HELPER_PREFIX}{name}") is None:
@@ -107,7 +107,7 @@ def _query_credential_helper(config: Mapping[str, Any], registry: str) -> Engine
             f"the credential helper {CREDENTIAL_HELPER_PREFIX}{name} is configured in Docker's config.json but is not installed"
         )
     try:
-        return found.resolve_authconfig(registry) or {}
+        return auth_config.resolve_authconfig(registry) or {}
     except (DockerException, ValueError, KeyError) as error:
         raise ExecutorError(f"the credential helper {CREDENTIAL_HELPER_PREFIX}{name} failed: {error}") from None
 

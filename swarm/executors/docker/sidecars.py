@@ -47,24 +47,24 @@ class SidecarTarget:
         running: list[Mapping[str, Any]] = await self.engine.call(
             lambda api: api.containers(filters={"label": labels}), is_read=True
         )
-        found = find_newest_by_task_prefix(running, f"{name}.{self.workload.slot or self.workload.node_id}.")
-        if found is None:
+        container = find_newest_by_task_prefix(running, f"{name}.{self.workload.slot or self.workload.node_id}.")
+        if container is None:
             target = f"{name}.{self.workload.slot}" if self.workload.slot else name  # global tasks have no slot
             raise TemporaryError(f"waiting for {target}, whose network this task shares, to start on this node")
-        return f"{CONTAINER_MODE_PREFIX}{found['Id']}"
+        return f"{CONTAINER_MODE_PREFIX}{container['Id']}"
 
     async def wait_for_exit(self, container: Mapping[str, Any]) -> str:
         """Wait until the container whose network the sidecar shares has exited, and return that container's task name.
         `container` is the sidecar's inspect result.
         """
         other = str(container["HostConfig"]["NetworkMode"]).removeprefix(CONTAINER_MODE_PREFIX)
-        found = await self.engine.find("container", other)
-        labels = {} if found is None else found["Config"].get("Labels") or {}
-        while found is not None:
+        target_info = await self.engine.find("container", other)
+        labels = {} if target_info is None else target_info["Config"].get("Labels") or {}
+        while target_info is not None:
             # Subscribe before inspecting, so that an exit between the two is not missed.
             changed = self.changes.subscribe(TaskId(labels.get(LABEL_TASK_ID, "")))
-            found = await self.engine.find("container", other)
-            if found is None or not found["State"]["Running"]:
+            target_info = await self.engine.find("container", other)
+            if target_info is None or not target_info["State"]["Running"]:
                 break
             await changed.wait()
         return str(labels.get(LABEL_TASK_NAME, self.network_of))
@@ -72,18 +72,20 @@ class SidecarTarget:
 
 def find_newest_by_task_prefix(containers: Iterable[Mapping[str, Any]], beginning: str) -> Mapping[str, Any] | None:
     """Return the newest container whose task name starts with `beginning`, or None if there is none."""
-    found = [one for one in containers if one["Labels"].get(LABEL_TASK_NAME, "").startswith(beginning)]
-    return max(found, key=lambda one: (one["Created"], one["Id"]), default=None)
+    matches = [
+        container for container in containers if container["Labels"].get(LABEL_TASK_NAME, "").startswith(beginning)
+    ]
+    return max(matches, key=lambda container: (container["Created"], container["Id"]), default=None)
 
 
 def make_sidecar_target(
     engine: Engine, changes: ContainerChangeNotifier, workload: Workload, spec: ContainerSpec
 ) -> SidecarTarget | None:
     """Return the target of a sidecar task, or None if the task has its own network or no network."""
-    wanted = spec.isolation.network_of
+    mode = spec.isolation.network_of
     return (
-        SidecarTarget(engine, changes, workload, wanted)
-        if wanted.startswith((CONTAINER_MODE_PREFIX, SERVICE_MODE_PREFIX))
+        SidecarTarget(engine, changes, workload, mode)
+        if mode.startswith((CONTAINER_MODE_PREFIX, SERVICE_MODE_PREFIX))
         else None
     )
 

@@ -86,10 +86,10 @@ class StackBridges:
         if not name:
             return
         async with self._lock:
-            found = await self._engine.find("network", name)
-            if found is None:
+            network = await self._engine.find("network", name)
+            if network is None:
                 await self._create_bridge(name)
-            elif LABEL_STACK_BRIDGE not in (found.get("Labels") or {}):
+            elif LABEL_STACK_BRIDGE not in (network.get("Labels") or {}):
                 raise ExecutorError(
                     f"the Docker Engine has a network {name} that swarm did not create; "
                     f"remove that network with `docker network rm {name}`"
@@ -111,12 +111,12 @@ class StackBridges:
         Never raises.
         """
         try:
-            found = await self._engine.call(
+            networks = await self._engine.call(
                 methodcaller("networks", filters={"label": [LABEL_STACK_BRIDGE]}), is_read=True
             )
         except ExecutorError:
             return
-        for network in found:
+        for network in networks:
             labels = network["Labels"]
             if labels.get(LABEL_NODE_ID) == self._node_id or not disk.is_directory(labels.get(LABEL_NODE_STATE, "")):
                 await self.release(network["Name"])
@@ -134,9 +134,9 @@ class StackBridges:
         listing = methodcaller("containers", all=True, quiet=True, filters={"network": [name]})
         if await self._engine.call(listing, is_read=True):
             return
-        found = await self._engine.find("network", name)
-        if found is not None and LABEL_STACK_BRIDGE in (found.get("Labels") or {}):
-            await self._engine.call(methodcaller("remove_network", found["Id"]))
+        network = await self._engine.find("network", name)
+        if network is not None and LABEL_STACK_BRIDGE in (network.get("Labels") or {}):
+            await self._engine.call(methodcaller("remove_network", network["Id"]))
 
     async def _create_bridge(self, name: str) -> None:
         networks = await self._engine.call(methodcaller("networks"), is_read=True)
@@ -146,12 +146,12 @@ class StackBridges:
         # No block has a free subnet. The engine has no call that reserves addresses, so let it choose them for a
         # network, and then replace that network with a smaller one.
         await self._create_from_engine_pools(name, options)
-        found = await self._engine.find("network", name)
-        block = "" if found is None else next(iter(_list_ipv4_subnets(found)), "")
-        if found is None or not block or IPv4Network(block).prefixlen >= SUBNET_PREFIX_LENGTH:
+        network = await self._engine.find("network", name)
+        block = "" if network is None else next(iter(_list_ipv4_subnets(network)), "")
+        if network is None or not block or IPv4Network(block).prefixlen >= SUBNET_PREFIX_LENGTH:
             return
         try:
-            await self._engine.call(methodcaller("remove_network", found["Id"]))
+            await self._engine.call(methodcaller("remove_network", network["Id"]))
         except EngineRefused as error:
             raise TemporaryError(f"network {name} cannot be resized: {error}") from None
         if not await self._create_with_candidate_subnets(name, options, _split_address_block(block)):
@@ -207,13 +207,15 @@ def find_free_subnets(networks: Iterable[Mapping[str, Any]]) -> Iterator[tuple[s
     free if it overlaps none of the engine's networks.
     """
     blocks: set[str] = set()
-    taken: list[str] = []
+    used_subnets: list[str] = []
     for network in networks:
         blocks.add((network.get("Labels") or {}).get(LABEL_STACK_BRIDGE, ""))
-        taken += _list_ipv4_subnets(network)
+        used_subnets += _list_ipv4_subnets(network)
     for block in sorted(blocks - {""}):
         yield from (
-            pair for pair in _split_address_block(block) if not any(subnets_overlap(pair[1], other) for other in taken)
+            pair
+            for pair in _split_address_block(block)
+            if not any(subnets_overlap(pair[1], other) for other in used_subnets)
         )
 
 
@@ -222,5 +224,5 @@ def _split_address_block(block: str) -> Iterator[tuple[str, str]]:
 
 
 def _list_ipv4_subnets(network: Mapping[str, Any]) -> list[str]:
-    subnets = [each.get("Subnet") or "" for each in (network.get("IPAM") or {}).get("Config") or ()]
+    subnets = [pool.get("Subnet") or "" for pool in (network.get("IPAM") or {}).get("Config") or ()]
     return [subnet for subnet in subnets if "." in subnet]

@@ -48,8 +48,8 @@ class ContainerStatsCollector:
                 stream = self._streams[task_id] = _StatsStream()
                 nursery.start_soon(self._follow_stats, task_id, name, stream)
             stream.scope.deadline = trio.current_time() + STATS_STREAM_IDLE_TIMEOUT_S
-        found = {task_id: self._streams[task_id].newest for task_id in containers}
-        return {task_id: newest for task_id, newest in found.items() if newest is not None}
+        samples = {task_id: self._streams[task_id].newest for task_id in containers}
+        return {task_id: newest for task_id, newest in samples.items() if newest is not None}
 
     async def _follow_stats(self, task_id: TaskId, name: str, stream: _StatsStream) -> None:
         """Follow a container's stats until it exits or the stats are no longer being read."""
@@ -80,9 +80,9 @@ class ContainerStatsCollector:
 def parse_stats_line(line: bytes, now: float) -> TaskResourceUsage | None:
     """Parse one line of the engine's stats stream. Return None if it has no usage data, as for an exited container."""
     try:
-        found: dict[str, Any] = json.loads(line)
-        memory = found["memory_stats"]
-        cpu_s, used = found["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9, int(memory["usage"])
+        stats: dict[str, Any] = json.loads(line)
+        memory = stats["memory_stats"]
+        cpu_s, used = stats["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9, int(memory["usage"])
     except (ValueError, KeyError, TypeError):
         return None
     details = memory.get("stats") or {}

@@ -76,17 +76,17 @@ async def create_task_volumes(engine: Engine, spec: ContainerSpec, workload: Wor
                 ) from None
         if workload is not None:
             check_new_volume(workload, mount.source, mount.driver, mount.driver_options)
-        found = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
-        if problem := describe_option_mismatch(mount, found):
+        volume = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
+        if problem := describe_option_mismatch(mount, volume):
             raise ExecutorError(problem)
 
 
 def _create_volume(api: APIClient, mount: Mount) -> Mapping[str, Any]:
     """Create a mount's volume and return it. An existing volume with that name is returned unchanged."""
-    made: Mapping[str, Any] = api.create_volume(
+    volume: Mapping[str, Any] = api.create_volume(
         mount.source, mount.driver or "local", dict(mount.driver_options), dict(mount.labels)
     )
-    return made
+    return volume
 
 
 def describe_option_mismatch(mount: Mount, found: Mapping[str, Any]) -> str:
@@ -128,8 +128,8 @@ async def find_inherited_volumes(
     last = find_predecessor(listed, workload)
     if last is None or not may_have_volumes(last):
         return {}
-    found = await engine.find("container", last["Id"])
-    return {} if found is None else list_anonymous_volumes(found)
+    container_info = await engine.find("container", last["Id"])
+    return {} if container_info is None else list_anonymous_volumes(container_info)
 
 
 def may_have_volumes(listed: Mapping[str, Any]) -> bool:
@@ -148,25 +148,25 @@ def find_predecessor(listed: Collection[Mapping[str, Any]], workload: Workload) 
     original cluster.
     """
     slot = workload.name.removesuffix(workload.task_id)
-    found = [
-        one
-        for one in listed
-        if one["Labels"].get(LABEL_TASK_NAME, "").startswith(slot)
-        and one["Labels"].get(LABEL_TASK_ID) != workload.task_id
-        and (one["Labels"].get(LABEL_NODE_ID) == workload.node_id or one["State"] != "running")
+    candidates = [
+        container
+        for container in listed
+        if container["Labels"].get(LABEL_TASK_NAME, "").startswith(slot)
+        and container["Labels"].get(LABEL_TASK_ID) != workload.task_id
+        and (container["Labels"].get(LABEL_NODE_ID) == workload.node_id or container["State"] != "running")
     ]
-    return max(found, key=lambda one: (one["Created"], one["Id"]), default=None)
+    return max(candidates, key=lambda container: (container["Created"], container["Id"]), default=None)
 
 
 def list_anonymous_volumes(found: Mapping[str, Any]) -> dict[str, str]:
     """Return the anonymous volumes of an inspected container, by mount point."""
     mounts = found["HostConfig"].get("Mounts") or []
     inherited = parse_inherited_volumes(found["Config"].get("Labels") or {})
-    named = {mount.get("Source") for mount in mounts} - set(inherited)
+    named_volumes = {mount.get("Source") for mount in mounts} - set(inherited)
     return {
         mount["Destination"]: mount["Name"]
         for mount in found.get("Mounts") or []
-        if mount["Type"] == "volume" and mount["Name"] not in named
+        if mount["Type"] == "volume" and mount["Name"] not in named_volumes
     }
 
 
@@ -180,28 +180,28 @@ def add_inherited_volumes(config: JsonObject, left: Mapping[str, str], image_vol
     )
     mounts = host.get("Mounts") or []
     assert isinstance(mounts, list), "HostConfig.Mounts must be a list"
-    taken: dict[str, str] = {}
-    found: list[Any] = []
+    inherited: dict[str, str] = {}
+    new_mounts: list[Any] = []
     for mount in mounts:
         assert isinstance(mount, dict), "each mount must be a JSON object"
         target = normpath(str(mount["Target"]))  # the engine reports `/data/` as `/data`
         if mount["Type"] == "volume" and not mount["Source"] and target in left:
-            taken[target] = left[target]
+            inherited[target] = left[target]
             mount = {**mount, "Source": left[target]}
-        found.append(mount)
+        new_mounts.append(mount)
     # The image's own volumes are inherited too, unless another mount covers their path.
     tmpfs, binds = host.get("Tmpfs"), host.get("Binds")
-    covered = {mount["Target"] for mount in found} | set(tmpfs if isinstance(tmpfs, dict) else ())
+    covered = {mount["Target"] for mount in new_mounts} | set(tmpfs if isinstance(tmpfs, dict) else ())
     covered |= {str(bind).split(":")[1] for bind in (binds if isinstance(binds, list) else ())}
     for target in sorted(set(map(normpath, image_volumes)) & left.keys() - set(map(normpath, covered))):
-        taken[target] = left[target]
-        found.append({"Type": "volume", "Source": left[target], "Target": target})
-    if not taken:
+        inherited[target] = left[target]
+        new_mounts.append({"Type": "volume", "Source": left[target], "Target": target})
+    if not inherited:
         return config
     return {
         **config,
-        "HostConfig": {**host, "Mounts": found},
-        "Labels": {**labels, LABEL_INHERITED_VOLUMES: ",".join(taken.values())},
+        "HostConfig": {**host, "Mounts": new_mounts},
+        "Labels": {**labels, LABEL_INHERITED_VOLUMES: ",".join(inherited.values())},
     }
 
 

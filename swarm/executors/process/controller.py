@@ -222,8 +222,8 @@ class ProcessController:
         except OSError as error:
             if error.errno == errno.E2BIG:
                 raise ExecutorError("the command's arguments and environment exceed this host's size limit") from None
-            why = "the process limit has been reached" if error.errno == errno.EAGAIN else error.strerror or error
-            raise TemporaryError(f"cannot start a process: {why}") from None
+            reason = "the process limit has been reached" if error.errno == errno.EAGAIN else error.strerror or error
+            raise TemporaryError(f"cannot start a process: {reason}") from None
         finally:
             disk.close([*opened.values()])
         return _describe_unenforced_limits(group.unenforced)

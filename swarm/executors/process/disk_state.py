@@ -77,10 +77,12 @@ class TaskDiskState:
             await trio.lowlevel.checkpoint()
             return record.get_shell_for_boot(self.boot)
         task_processes = [seen.stat for seen in await self.census.scan() if seen.belongs_to(self.layout.task_id)]
-        for found in task_processes:
-            if found.id.pid == found.session and is_supervisor(processes.read_command_line(found.id.pid)):
-                self._repair_record(found, next((stat for stat in task_processes if stat.parent == found.id.pid), None))
-                return found.id
+        for process in task_processes:
+            if process.id.pid == process.session and is_supervisor(processes.read_command_line(process.id.pid)):
+                self._repair_record(
+                    process, next((stat for stat in task_processes if stat.parent == process.id.pid), None)
+                )
+                return process.id
         if task_processes:
             await self._get_processes(None).kill()
         return None
@@ -194,11 +196,11 @@ def _sample_usage(
     task_cgroups: cgroups.TaskCgroups, process_ids: list[ProcessId], shell: ProcessId
 ) -> TaskResourceUsage:
     age_s = task_usage.read_process_age_s(shell)  # measured on the monotonic clock since boot
-    at = age_s + shell.started / task_usage.CLOCK_TICKS_PER_S
+    sampled_at = age_s + shell.started / task_usage.CLOCK_TICKS_PER_S
     return TaskResourceUsage(
         task_usage.read_cpu_s(task_cgroups, process_ids),
         task_usage.read_memory_bytes(task_cgroups, process_ids),
-        at,
+        sampled_at,
         age_s,
     )
 

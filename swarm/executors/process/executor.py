@@ -99,14 +99,14 @@ class ProcessExecutor(LeaseGuardMixin):
         no platform, CPU, or memory values, this host's values are used.
         """
         await trio.lowlevel.checkpoint()
-        own = machine.describe_host()
+        host = machine.describe_host()
         limits = cgroups.list_enforceable_controllers(self._cgroup_parents)
         resources = evolve(
             base.resources,
-            nano_cpus=base.resources.nano_cpus or own.nano_cpus,
-            memory_bytes=base.resources.memory_bytes or own.memory_bytes,
+            nano_cpus=base.resources.nano_cpus or host.nano_cpus,
+            memory_bytes=base.resources.memory_bytes or host.memory_bytes,
         )
-        platform = Platform(base.platform.architecture or own.architecture, base.platform.os or own.os)
+        platform = Platform(base.platform.architecture or host.architecture, base.platform.os or host.os)
         return evolve(
             base,
             platform=platform,
@@ -128,10 +128,10 @@ class ProcessExecutor(LeaseGuardMixin):
         remains = self._get_disk_state(workload.task_id)
 
         def prepare_task_launch() -> LaunchParameters:
-            found = prepare_launch(expanded, spec, self._env, remains.layout.scratch, self._open_files)
+            launch = prepare_launch(expanded, spec, self._env, remains.layout.scratch, self._open_files)
             if text := self._process_capacity.describe_shortage():
                 raise TemporaryError(text)
-            return found
+            return launch
 
         def list_cgroup_files() -> tuple[str, ...]:
             return cgroups.find_task_cgroups(self._cgroup_parents, workload.task_id).process_files
@@ -162,11 +162,11 @@ class ProcessExecutor(LeaseGuardMixin):
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of each of these tasks that is running. See `Measuring`."""
-        found = {}
+        usage_by_task = {}
         for workload in workloads:
             if (used := await self._get_disk_state(workload.task_id).measure_usage()) is not None:
-                found[workload.task_id] = used
-        return found
+                usage_by_task[workload.task_id] = used
+        return usage_by_task
 
     async def answer(self, workload: Workload, command: str, timeout_s: float) -> str:
         """Run a shell command in the task's environment and return its output. See `Measuring`."""
@@ -176,14 +176,14 @@ class ProcessExecutor(LeaseGuardMixin):
         groups = cgroups.find_task_cgroups(self._cgroup_parents, workload.task_id).process_files
         scratch = self._get_disk_state(workload.task_id).layout.scratch
         try:
-            found = await probes.run_probe(prepare_check(expanded, spec, self._env, scratch, groups), timeout_s)
+            result = await probes.run_probe(prepare_check(expanded, spec, self._env, scratch, groups), timeout_s)
         except OSError as error:
             raise ExecutorError(f"the command cannot be run: {error.strerror}") from None
-        if found.code != 0:
+        if result.code != 0:
             raise ExecutorError(
-                "the command timed out" if found.code is None else f"exit code {found.code}: {found.output}"
+                "the command timed out" if result.code is None else f"exit code {result.code}: {result.output}"
             )
-        return found.output
+        return result.output
 
     async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
         """Return the cgroup, environment variable, and process tag that identify the task's processes. See
@@ -226,8 +226,8 @@ class ProcessExecutor(LeaseGuardMixin):
             except TemporaryError as error:
                 problems.append(str(error))
 
-        found = [self._get_disk_state(task_id) for task_id in await self.known_tasks()]
-        running = [remains for remains in found if remains.find_live_shell() is not None]
+        disk_states = [self._get_disk_state(task_id) for task_id in await self.known_tasks()]
+        running = [remains for remains in disk_states if remains.find_live_shell() is not None]
         announce(len(running), max((remains.read_record().stop_grace_s for remains in running), default=0.0))
         async with trio.open_nursery() as nursery:
             for remains in running:
@@ -307,9 +307,9 @@ def factory(context: ExecutorContext) -> ProcessExecutor:
 
 def find_stray_tasks(own: NodeId | None) -> Iterator[StrayTask]:
     """Yield the tasks on this host that belong to any node other than `own`. This blocks while it scans every process."""
-    for found in processes.iter_processes():
-        pid = found.id.pid
-        if pid != found.session or not is_supervisor(processes.read_command_line(pid)):
+    for process in processes.iter_processes():
+        pid = process.id.pid
+        if pid != process.session or not is_supervisor(processes.read_command_line(pid)):
             continue
         entries = processes.read_environment(pid).decode("utf-8", "replace").split("\0")
         env = dict(entry.split("=", 1) for entry in entries if "=" in entry)

@@ -237,14 +237,14 @@ def _find_program(name: str, path: str, directory: str, *, is_other_user: bool) 
     """
     usable = disk.is_file if is_other_user else disk.is_executable
     if "/" in name:
-        found = name if name.startswith("/") else f"{directory}/{name}"
-        if disk.is_directory(found):
+        program_path = name if name.startswith("/") else f"{directory}/{name}"
+        if disk.is_directory(program_path):
             raise ExecutorError(f"command {name} is a directory")
-        if not disk.is_file(found):
+        if not disk.is_file(program_path):
             raise ExecutorError(f"command {name} does not exist on this node")
-        if not usable(found):
+        if not usable(program_path):
             raise ExecutorError(f"command {name} is not executable: permission denied")
-        return found
+        return program_path
     candidates = [f"{folder or '.'}/{name}" for folder in path.split(":")]
     for candidate in candidates:
         if candidate.startswith("/") and usable(candidate):

@@ -79,8 +79,8 @@ def mark_new_output(layout: TaskLayout, stream: Stream, known_size: int, *, is_w
             _record_truncation(layout, stream, GAP_TRUNCATED_MESSAGE.format(stream, stream, number))
         elif facts.size_bytes == last.offset or is_witnessed:
             return last.offset
-        at = Instant(max(facts.modified_at, last.at + TIMESTAMP_STEP_S))
-        disk.append_bytes(layout.get_marks_path(stream), encode_marks([TimeMark(facts.size_bytes, at)]))
+        timestamp = Instant(max(facts.modified_at, last.at + TIMESTAMP_STEP_S))
+        disk.append_bytes(layout.get_marks_path(stream), encode_marks([TimeMark(facts.size_bytes, timestamp)]))
         _compact_time_marks(layout, stream)
     return facts.size_bytes
 
@@ -95,55 +95,55 @@ def mark_in_order(
     is False if `turns` includes writes that were made after the sizes were read; marking then stops at the first of
     those. If a stream has several writes, each is assigned one of its new lines, and the last one gets the rest.
     """
-    left: Sequence[Stream] = ()
+    unmarked: Sequence[Stream] = ()
     with suppress(OSError):  # see `mark_new_output`
         last = {stream: read_last_mark(layout, stream) for stream in Stream}
-        at = max(mark.at for mark in last.values()) + TIMESTAMP_STEP_S
-        at = max([at, *(found.modified_at for found in sizes.values())])
+        timestamp = max(mark.at for mark in last.values()) + TIMESTAMP_STEP_S
+        timestamp = max([timestamp, *(usage.modified_at for usage in sizes.values())])
         new: dict[Stream, list[TimeMark]] = {stream: [] for stream in Stream}
         ends = {
             stream: _find_write_ends(
-                layout.get_output_path(stream), last[stream].offset, found.size_bytes, turns.count(stream)
+                layout.get_output_path(stream), last[stream].offset, usage.size_bytes, turns.count(stream)
             )
-            for stream, found in sizes.items()
+            for stream, usage in sizes.items()
         }
         for number, stream in enumerate(turns):
             if ends.get(stream):
-                new[stream].append(TimeMark(ends[stream].popleft(), Instant(at + number * TIMESTAMP_STEP_S)))
+                new[stream].append(TimeMark(ends[stream].popleft(), Instant(timestamp + number * TIMESTAMP_STEP_S)))
             elif not is_all:
-                left = turns[number:]
+                unmarked = turns[number:]
                 break
         for stream, marks in new.items():
             if marks:
                 disk.append_bytes(layout.get_marks_path(stream), encode_marks(marks))
                 _compact_time_marks(layout, stream)
-    return left
+    return unmarked
 
 
 def _find_write_ends(path: str, start: int, end: int, write_count: int) -> deque[int]:
     """Split the byte range into at most `write_count` writes at line boundaries, and return their end offsets. The
     result is empty if nothing was written or the file was truncated.
     """
-    found: deque[int] = deque()
+    ends: deque[int] = deque()
     if write_count > 1 and start < end <= start + INTERLEAVED_SCAN_BYTES_MAX:
-        data, at = disk.read_at(path, start, end - start), 0
-        while len(found) < write_count - 1 and (at := data.find(b"\n", at) + 1) and start + at < end:
-            found.append(start + at)
+        data, offset = disk.read_at(path, start, end - start), 0
+        while len(ends) < write_count - 1 and (offset := data.find(b"\n", offset) + 1) and start + offset < end:
+            ends.append(start + offset)
     if start < end:
-        found.append(end)
-    return found
+        ends.append(end)
+    return ends
 
 
 def read_last_mark(layout: TaskLayout, stream: Stream) -> TimeMark:
     """Return the stream's newest `TimeMark`. If the stream has no marks yet, return a mark at offset 0."""
     facts = disk.stat_file(layout.get_marks_path(stream))
-    whole = facts.size_bytes // TIME_MARK_BYTES * TIME_MARK_BYTES if facts is not None else 0
-    found = (
-        decode_marks(disk.read_at(layout.get_marks_path(stream), whole - TIME_MARK_BYTES, TIME_MARK_BYTES))
-        if whole
+    aligned_size = facts.size_bytes // TIME_MARK_BYTES * TIME_MARK_BYTES if facts is not None else 0
+    marks = (
+        decode_marks(disk.read_at(layout.get_marks_path(stream), aligned_size - TIME_MARK_BYTES, TIME_MARK_BYTES))
+        if aligned_size
         else []
     )
-    return found[-1] if found else TimeMark(0, Instant(0.0))
+    return marks[-1] if marks else TimeMark(0, Instant(0.0))
 
 
 def read_gap_reason(layout: TaskLayout, stream: Stream) -> str:

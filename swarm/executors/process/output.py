@@ -61,10 +61,10 @@ class OutputReader:
 
     def items(self, *, to_end: bool, is_witnessed: bool) -> Iterator[LogLine]:
         """Yield the output that is available and has not been read yet. With `to_end`, include an unterminated last line."""
-        known, self._marked_offset = self._marked_offset, self._update_time_marks(is_witnessed)
+        previous_offset, self._marked_offset = self._marked_offset, self._update_time_marks(is_witnessed)
         # The file shrank, so it was truncated.
-        if self._marked_offset < known:
-            self._reset_after_truncation(known)
+        if self._marked_offset < previous_offset:
+            self._reset_after_truncation(previous_offset)
         begins = self._position - len(self._partial_line)
         timeline = self._load_timeline(begins) if begins < self._marked_offset else OutputTimeline((), Instant(0.0))
         while chunk := self._read_chunk():
@@ -92,9 +92,9 @@ class OutputReader:
         # Lines that share a timestamp are yielded as one item.
         while done < end:
             line_end = data.index(b"\n", done) + 1
-            at, reaches = timeline.find_span(start + line_end)
+            timestamp, reaches = timeline.find_span(start + line_end)
             last = end if reaches is None else max(line_end, data.rfind(b"\n", done, max(0, reaches - start)) + 1)
-            yield self._make_log_line(data[done : last - 1], at)
+            yield self._make_log_line(data[done : last - 1], timestamp)
             done = last
         self._partial_line = data[done:]
 
@@ -154,13 +154,13 @@ class OutputReader:
             first, chunk = disk.read_after_hole(self._path, start, end - start)
             if first >= end:
                 return 0  # `_read_chunk` will detect the hole
-            found = chunk.count(b"\n")
-            if found >= newlines:
-                at = len(chunk)
+            count = chunk.count(b"\n")
+            if count >= newlines:
+                offset = len(chunk)
                 for _ in range(newlines):
-                    at = chunk.rfind(b"\n", 0, at)
-                return start + at + 1
-            newlines -= found
+                    offset = chunk.rfind(b"\n", 0, offset)
+                return start + offset + 1
+            newlines -= count
             end = start
         return 0
 

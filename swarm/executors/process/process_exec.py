@@ -123,9 +123,9 @@ class ProcessExecRunner:
         return self.run(ExecSpec(("tar", "-C", directory or "/", "-cf", "-", "--", name or ".")))
 
     def file_stat(self, path: str) -> FileStat | None:
-        place = self._resolve_path(path)
-        found = disk.stat_file(place)
-        return None if found is None else FileStat(place.rpartition("/")[2], disk.is_directory(place))
+        host_path = self._resolve_path(path)
+        usage = disk.stat_file(host_path)
+        return None if usage is None else FileStat(host_path.rpartition("/")[2], disk.is_directory(host_path))
 
     def _resolve_path(self, path: str) -> str:
         return normpath(f"{self.spec.dir or self.scratch}/{path}" if not path.startswith("/") else path)

@@ -106,12 +106,12 @@ def _read_environment(process: ProcessStat) -> bytes:
     Otherwise the environment would appear empty, and the process might not be recognized as part of its task.
     """
     pid = process.id.pid
-    if (found := processes.read_environment(pid)) or process.is_kernel:
-        return found
+    if (environment := processes.read_environment(pid)) or process.is_kernel:
+        return environment
     for _ in range(EXEC_POLL_ATTEMPTS_MAX):
         is_early = processes.is_exec_in_progress(pid)
-        if (found := processes.read_environment(pid)) or not is_early:
-            return found
+        if (environment := processes.read_environment(pid)) or not is_early:
+            return environment
         trio.from_thread.run(trio.sleep, EXEC_POLL_INTERVAL_S)
     return b""
 

@@ -46,9 +46,9 @@ class TaskProcesses:
         seen = await self.census.scan()
         session = self._find_shell_session()
         return [
-            found.stat.id
-            for found in seen
-            if found.stat.id != self.shell and (found.stat.session == session or found.belongs_to(self.task_id))
+            process.stat.id
+            for process in seen
+            if process.stat.id != self.shell and (process.stat.session == session or process.belongs_to(self.task_id))
         ]
 
     async def kill(self) -> int:
@@ -91,7 +91,7 @@ class TaskProcesses:
 
     def _list_cgroup_processes(self) -> list[ProcessId]:
         stats = [processes.stat(pid) for pid in cgroups.list_pids(self.group)]
-        return [found.id for found in stats if found is not None and found.is_alive and found.id != self.shell]
+        return [stat.id for stat in stats if stat is not None and stat.is_alive and stat.id != self.shell]
 
 
 def _format_pids(process_ids: list[ProcessId]) -> str:

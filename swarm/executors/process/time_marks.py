@@ -45,10 +45,10 @@ def encode_marks(marks: Sequence[TimeMark]) -> bytes:
 def decode_marks(data: bytes) -> list[TimeMark]:
     """Decode the marks in `data`, ignoring a torn last mark and any mark that is out of order."""
     marks: list[TimeMark] = []
-    whole = len(data) // TIME_MARK_BYTES * TIME_MARK_BYTES
-    for offset, at in _MARK_STRUCT.iter_unpack(data[:whole]):
-        if not marks or (offset > marks[-1].offset and at >= marks[-1].at):
-            marks.append(TimeMark(offset, Instant(at)))
+    aligned_size = len(data) // TIME_MARK_BYTES * TIME_MARK_BYTES
+    for offset, timestamp in _MARK_STRUCT.iter_unpack(data[:aligned_size]):
+        if not marks or (offset > marks[-1].offset and timestamp >= marks[-1].at):
+            marks.append(TimeMark(offset, Instant(timestamp)))
     return marks
 
 

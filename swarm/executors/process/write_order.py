@@ -82,9 +82,9 @@ class WriteOrderWatcher:
         for layout, turns in touched.items():
             turns += self._pending_writes.pop(layout, ())
             is_all = len(turns) > PENDING_WRITES_MAX or _stat_log_files(layout) == sizes[layout]
-            left = mark_in_order(layout, turns, sizes[layout], is_all=is_all)
-            if left:
-                self._pending_writes[layout] = list(left)
+            unmarked = mark_in_order(layout, turns, sizes[layout], is_all=is_all)
+            if unmarked:
+                self._pending_writes[layout] = list(unmarked)
 
     look = record  # the released name
 
@@ -102,14 +102,14 @@ class WriteOrderWatcher:
             return
         while True:
             await self._watch.wait()
-            began = trio.current_time()
+            started_at = trio.current_time()
             self.record()
-            await trio.sleep(max(RECORD_INTERVAL_MIN_S, (trio.current_time() - began) / RECORDING_DUTY_CYCLE_MAX))
+            await trio.sleep(max(RECORD_INTERVAL_MIN_S, (trio.current_time() - started_at) / RECORDING_DUTY_CYCLE_MAX))
 
 
 def _stat_log_files(layout: TaskLayout) -> dict[Stream, FileUsage]:
-    found = {stream: disk.stat_file(layout.get_output_path(stream)) for stream in Stream}
-    return {stream: facts for stream, facts in found.items() if facts is not None}
+    usages = {stream: disk.stat_file(layout.get_output_path(stream)) for stream in Stream}
+    return {stream: facts for stream, facts in usages.items() if facts is not None}
 
 
 add_released_names(__name__)

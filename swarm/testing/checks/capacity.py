@@ -27,8 +27,8 @@ def meets_constraints(node: Node, constraints: Iterable[str]) -> bool:
     """Return True if a node's labels satisfy all constraints, which have the form `node.labels.NAME==VALUE` or `!=`."""
     for constraint in constraints:
         name, equal, value = constraint.partition("!=" if "!=" in constraint else "==")
-        wanted = equal == "=="
-        if (node.spec.labels.get(name.strip().removeprefix("node.labels.")) == value.strip()) is not wanted:
+        must_equal = equal == "=="
+        if (node.spec.labels.get(name.strip().removeprefix("node.labels.")) == value.strip()) is not must_equal:
             return False
     return True
 
@@ -50,8 +50,10 @@ def exceeds_max_replicas(store: Store, task: Task) -> bool:
 
 def _count_sibling_tasks(store: Store, task: Task, node_id: str) -> int:
     """Count the other tasks of the same service that are meant to run on the node."""
-    others = (one for one in store.tasks_of_service(task.service_id) if one.node_id == node_id and one.id != task.id)
-    return sum(one.is_live and _holds_resources(one) for one in others)
+    others = (
+        other for other in store.tasks_of_service(task.service_id) if other.node_id == node_id and other.id != task.id
+    )
+    return sum(other.is_live and _holds_resources(other) for other in others)
 
 
 def fits_on_node(store: Store, task: Task, node: Node) -> bool:
@@ -63,7 +65,7 @@ def fits_on_node(store: Store, task: Task, node: Node) -> bool:
         return False
     if 0 < spec.task.placement.max_replicas <= _count_sibling_tasks(store, task, node.id):
         return False
-    others = (one for one in store.tasks_of_node(node.id) if one.id != task.id)
+    others = (other for other in store.tasks_of_node(node.id) if other.id != task.id)
     return not _describe_excess_reservations(
         _sum_reservations(store, filter(_holds_resources, others)) + _get_reservations(spec), node
     )
@@ -74,28 +76,28 @@ def _holds_resources(task: Task) -> bool:
 
 
 def _sum_reservations(store: Store, tasks: Iterable[Task]) -> ResourceAmounts:
-    held: ResourceAmounts = Counter()
+    total: ResourceAmounts = Counter()
     for task in tasks:
         spec = store.spec_of(task)
         if spec is not None:
-            held += _get_reservations(spec)
-        held.update(("item", f"{one.kind}/{item}") for one in task.generic for item in one.items)
-    return held
+            total += _get_reservations(spec)
+        total.update(("item", f"{resource.kind}/{item}") for resource in task.generic for item in resource.items)
+    return total
 
 
 def _get_reservations(spec: ServiceSpec) -> ResourceAmounts:
     reserved = spec.task.resources.reservations
-    wanted: ResourceAmounts = Counter({("cpu", ""): reserved.nano_cpus, ("memory", ""): reserved.memory_bytes})
-    for one in reserved.generic:
-        wanted["generic", one.kind] += one.amount
-    wanted.update({("port", str(number)) for _, number in list_host_ports(spec)})
-    return wanted
+    amounts: ResourceAmounts = Counter({("cpu", ""): reserved.nano_cpus, ("memory", ""): reserved.memory_bytes})
+    for resource in reserved.generic:
+        amounts["generic", resource.kind] += resource.amount
+    amounts.update({("port", str(number)) for _, number in list_host_ports(spec)})
+    return amounts
 
 
 def _describe_excess_reservations(reserved: ResourceAmounts, node: Node) -> str:
-    present = node.description.resources
-    has = Counter({("cpu", ""): present.nano_cpus, ("memory", ""): present.memory_bytes})
-    has.update({("generic", one.kind): _get_resource_amount(one) for one in present.generic})
+    capacity = node.description.resources
+    has = Counter({("cpu", ""): capacity.nano_cpus, ("memory", ""): capacity.memory_bytes})
+    has.update({("generic", resource.kind): _get_resource_amount(resource) for resource in capacity.generic})
     over = [key for key, amount in reserved.items() if amount > (1 if key[0] in EXCLUSIVE_RESOURCE_KINDS else has[key])]
     return ", ".join(f"{' '.join(key).strip()} {reserved[key]}" for key in sorted(over))
 

@@ -177,24 +177,24 @@ class Checkers:
         last: dict[tuple[Kind, str], StoreObject | None] = {}
         for entry in message.entries:
             digest = blake2b(entry.data, digest_size=16).digest()
-            known = self._entries.setdefault(entry.index, digest)
-            if known != digest:
+            committed_digest = self._entries.setdefault(entry.index, digest)
+            if committed_digest != digest:
                 self.fail(f"{host} applied an entry at index {entry.index} that differs from the committed entry")
                 return
             # The first manager to apply an entry advances the reference store. The others are only compared with it.
             if entry.index > self.store.version:
                 self._apply_entry(entry.index, entry.term, entry.data)
-            for left in self._touched.get(entry.index, ()):
-                if isinstance(left, tuple):
-                    last[left] = None
+            for change in self._touched.get(entry.index, ()):
+                if isinstance(change, tuple):
+                    last[change] = None
                 else:
-                    last[get_kind(left), left.id] = left
+                    last[get_kind(change), change.id] = change
         # `view` shows the state after the whole batch, so only the last write to each object can be compared.
-        for (kind, id), wanted in last.items():
+        for (kind, id), expected in last.items():
             got = find_store_object(view, kind, id)
-            if got != wanted:
+            if got != expected:
                 self.fail(
-                    f"{host} at store version {view.version}: {kind} {id} differs: got {got!r}, expected {wanted!r}"
+                    f"{host} at store version {view.version}: {kind} {id} differs: got {got!r}, expected {expected!r}"
                 )
                 return
 
@@ -226,9 +226,9 @@ class Checkers:
                 self.probe("group refused")
         touched: dict[tuple[Kind, str], StoreObject | tuple[Kind, str]] = {}
         for event in events:
-            one = event.after if event.after is not None else event.before
-            assert one is not None, "an event must have an old or a new object"
-            key = (event.kind, one.id)
+            stored_object = event.after if event.after is not None else event.before
+            assert stored_object is not None, "an event must have an old or a new object"
+            key = (event.kind, stored_object.id)
             touched[key] = event.after if event.after is not None else key
             if event.kind is Kind.TASK:
                 self._check_task(event.before, event.after)
@@ -238,8 +238,10 @@ class Checkers:
             self.senders.record_event(event)
             for objection in self.files.check_event(self.store, event):
                 self.fail(objection)
-            if isinstance(one, Node) and one.spec.availability is Availability.PAUSE:
-                self._once_paused.update(task.id for task in self.store.tasks_of_node(one.id) if not task.slot)
+            if isinstance(stored_object, Node) and stored_object.spec.availability is Availability.PAUSE:
+                self._once_paused.update(
+                    task.id for task in self.store.tasks_of_node(stored_object.id) if not task.slot
+                )
             for listener in self.on_event:
                 listener(event)
         if has_records:  # pages change without events
@@ -291,8 +293,8 @@ class Checkers:
         if after.status.state == TaskState.ASSIGNED and (before is None or before.status.state < TaskState.ASSIGNED):
             self._check_capacity(after)
         # Job tasks are started with the desired state COMPLETE, all others with RUNNING.
-        wanted = TaskState.RUNNING if after.job_iteration is None else TaskState.COMPLETE
-        may_run = after.desired == wanted and (before is None or before.desired < wanted)
+        active_state = TaskState.RUNNING if after.job_iteration is None else TaskState.COMPLETE
+        may_run = after.desired == active_state and (before is None or before.desired < active_state)
         if may_run or before is None:
             for objection in self.slots.check_decision(self.store, after, may_run=may_run):
                 self.fail(objection)
@@ -328,12 +330,14 @@ class Checkers:
         if service is None or not isinstance(service.spec.mode, ReplicatedJob):
             return
         max_concurrent = service.spec.mode.max_concurrent
-        run = [one for one in self.store.tasks_of_service(service.id) if one.job_iteration == task.job_iteration]
-        if any(one.slot == task.slot and one.status.state is TaskState.COMPLETE for one in run):
+        run = [other for other in self.store.tasks_of_service(service.id) if other.job_iteration == task.job_iteration]
+        if any(other.slot == task.slot and other.status.state is TaskState.COMPLETE for other in run):
             self.fail(
                 f"task {task.id} would rerun slot {task.slot} of job {service.spec.name}, but that slot has already completed"
             )
-        active_tasks = [one.id for one in run if one.desired is TaskState.COMPLETE and self._is_task_active(one)]
+        active_tasks = [
+            other.id for other in run if other.desired is TaskState.COMPLETE and self._is_task_active(other)
+        ]
         if len(active_tasks) > max_concurrent:
             self.fail(
                 f"job {service.spec.name} has {len(active_tasks)} concurrent tasks, but the limit is {max_concurrent}"
@@ -367,17 +371,21 @@ class Checkers:
         self.store.replace(await decode_snapshot(snapshot.chunks), Version(snapshot.meta.index))
         self._compare_objects(f"the backup at index {index}", then, _index_by_key(saved.dump()))
         managers = {
-            one.id
-            for one in then.values()
-            if isinstance(one, Node) and Role.MANAGER in (one.role, one.spec.desired_role)
+            stored_object.id
+            for stored_object in then.values()
+            if isinstance(stored_object, Node) and Role.MANAGER in (stored_object.role, stored_object.spec.desired_role)
         }
         restored = _index_by_key(self.store.dump())
-        for key, one in then.items():
-            if isinstance(one, AuditPage) and isinstance(page := restored.get(key), AuditPage):
-                restored[key] = evolve(one, records=page.records[: len(one.records)])  # the restore may add records
-            if isinstance(one, Cluster) or (isinstance(one, Task) and one.node_id in managers):
+        for key, stored_object in then.items():
+            if isinstance(stored_object, AuditPage) and isinstance(page := restored.get(key), AuditPage):
+                restored[key] = evolve(
+                    stored_object, records=page.records[: len(stored_object.records)]
+                )  # the restore may add records
+            if isinstance(stored_object, Cluster) or (
+                isinstance(stored_object, Task) and stored_object.node_id in managers
+            ):
                 continue
-            expected = None if one.id in managers else one
+            expected = None if stored_object.id in managers else stored_object
             if _strip_reset_fields(restored.get(key)) != _strip_reset_fields(expected):
                 self.fail(f"after the restore, {key} differs: got {restored.get(key)!r}, expected {expected!r}")
         for node in self.store.nodes():
@@ -394,12 +402,12 @@ class Checkers:
     def _get_objects_at(self, index: int) -> ObjectsByKey:
         """Return every object as it was after the entry at `index`."""
         objects: ObjectsByKey = {}
-        for number, left in self._touched.items():
-            for one in left if number <= index else ():
-                if isinstance(one, tuple):
-                    objects.pop(one, None)
+        for number, changes in self._touched.items():
+            for change in changes if number <= index else ():
+                if isinstance(change, tuple):
+                    objects.pop(change, None)
                 else:
-                    objects[get_kind(one), one.id] = one
+                    objects[get_kind(change), change.id] = change
         return objects
 
 
@@ -420,15 +428,15 @@ def _strip_reset_fields(stored_object: StoreObject | None) -> object:
 
 
 def _index_by_key(objects: Iterable[StoreObject]) -> ObjectsByKey:
-    return {(get_kind(one), one.id): one for one in objects}
+    return {(get_kind(stored_object), stored_object.id): stored_object for stored_object in objects}
 
 
 def find_store_object(view: Any, kind: Kind, id: str) -> StoreObject | None:
     """Return the object with this kind and ID in a store view, or None if there is none."""
-    found: StoreObject | None = (
+    stored_object: StoreObject | None = (
         _LOOKUP_FUNCTIONS_BY_KIND[kind](view, id) if kind in _LOOKUP_FUNCTIONS_BY_KIND else view.cluster
     )
-    return found
+    return stored_object
 
 
 _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {

@@ -63,15 +63,15 @@ def _is_persisted_on_majority(membership: Any, disks: Mapping[int, SimMachine], 
     counted too, because it may have had the entry.
     """
     voters = [member.raft_id for member in membership.members if not member.learner]
-    having = [one for one in voters if one not in disks or _has_entry(disks[one].log, index, term)]
+    having = [voter for voter in voters if voter not in disks or _has_entry(disks[voter].log, index, term)]
     return 2 * len(having) > len(voters)
 
 
 def _has_entry(disk: MemoryLogStore, index: int, term: int) -> bool:
     if disk.is_erased or (disk.snapshot is not None and disk.snapshot.meta.index >= index):
         return True
-    place = index - disk.entries[0].index if disk.entries else -1
-    return 0 <= place < len(disk.entries) and disk.entries[place].term == term
+    position = index - disk.entries[0].index if disk.entries else -1
+    return 0 <= position < len(disk.entries) and disk.entries[position].term == term
 
 
 add_released_names(__name__)

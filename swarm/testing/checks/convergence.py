@@ -41,17 +41,17 @@ def find_convergence_problem(
         problem = find_service_problem(store, service, excuses)
         if problem:
             return f"{service.spec.name}: {problem}"
-    wanted: dict[str, set[str]] = {node: set() for node in running}
+    expected: dict[str, set[str]] = {node: set() for node in running}
     for task in store.tasks():
         if store.service(task.service_id) is None:
             return f"task {task.id} belongs to no service (desired {task.desired.name}, {task.status.state.name})"
         if task.status.state is TaskState.RUNNING and _has_runtime_kind(store, task, kinds):
-            wanted.setdefault(task.node_id, set()).add(task.id)
+            expected.setdefault(task.node_id, set()).add(task.id)
     for node_id, ids in running.items():
-        if ids != wanted[node_id]:
+        if ids != expected[node_id]:
             return (
-                f"node {node_id} runs the unexpected tasks {sorted(ids - wanted[node_id])} and is missing the "
-                f"tasks {sorted(wanted[node_id] - ids)}"
+                f"node {node_id} runs the unexpected tasks {sorted(ids - expected[node_id])} and is missing the "
+                f"tasks {sorted(expected[node_id] - ids)}"
             )
     return ""
 

@@ -125,7 +125,7 @@ class FileRules:
         expected = self._due.get(task_id, {})
         if found.keys() != expected.keys():
             return f"task {task_id} received the files {sorted(found)}, expected {sorted(expected)}"
-        wrong = sorted(place for place, data in expected.items() if data != found[place])
+        wrong = sorted(path for path, data in expected.items() if data != found[path])
         return f"task {task_id} received the wrong content in the files {wrong}" if wrong else ""
 
     # --- at the end, and after a restore -----------------------------------------------------------------------------

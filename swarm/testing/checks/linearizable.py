@@ -75,8 +75,8 @@ class Operation:
         return cls(**{**fields, "kind": OperationKind(fields["kind"]), "result": OperationResult(fields["result"])})
 
     def __str__(self) -> str:
-        what = f"{self.expected!r} -> {self.value!r}" if self.kind is OperationKind.SWAP else repr(self.value)
-        return f"{self.client} {self.kind} {self.register} {what} {self.start:.3f}..{self.end:.3f} {self.result}"
+        argument = f"{self.expected!r} -> {self.value!r}" if self.kind is OperationKind.SWAP else repr(self.value)
+        return f"{self.client} {self.kind} {self.register} {argument} {self.start:.3f}..{self.end:.3f} {self.result}"
 
 
 @frozen
@@ -120,9 +120,9 @@ def find_linearizability_violation(
         if operation.result is not OperationResult.FAIL:
             registers[operation.register].append(operation)
     for register in sorted(registers):
-        found = _check_register(registers[register], initial)
-        if found is not None:
-            return found
+        violation = _check_register(registers[register], initial)
+        if violation is not None:
+            return violation
     return None
 
 
@@ -134,14 +134,14 @@ def _resolve_unknown_outcomes(operations: Sequence[Operation], initial: str | No
     successful operation observed the value, the write took effect before that operation ended. If none did, the write
     can be omitted.
     """
-    known = [operation for operation in operations if operation.result is OperationResult.OK]
+    resolved = [operation for operation in operations if operation.result is OperationResult.OK]
     unknown = [
         item for item in operations if item.result is OperationResult.UNKNOWN and item.kind is not OperationKind.READ
     ]
     writers = Counter(operation.value for operation in operations if operation.kind is not OperationKind.READ)
     writers[initial] += 1
     seen: dict[str | None, float] = {}
-    for operation in known:
+    for operation in resolved:
         _record_observed_value(seen, operation)
     # Repeat until nothing changes: a resolved swap observes its expected value, which may resolve another write.
     while True:
@@ -150,17 +150,17 @@ def _resolve_unknown_outcomes(operations: Sequence[Operation], initial: str | No
             if writers[operation.value] == 1 and operation.value in seen:
                 settled = evolve(operation, end=max(seen[operation.value], operation.start), result=OperationResult.OK)
                 _record_observed_value(seen, settled)
-                known.append(settled)
+                resolved.append(settled)
             else:
                 open_ones.append(operation)
         if len(open_ones) == len(unknown):
             break
         unknown = open_ones
-    wanted = {item.value for item in unknown if writers[item.value] > 1}
-    if not wanted:
-        return known
+    ambiguous_values = {item.value for item in unknown if writers[item.value] > 1}
+    if not ambiguous_values:
+        return resolved
     # Several operations may have written these values, so they stay undecided.
-    return known + [evolve(operation, end=inf) for operation in unknown]
+    return resolved + [evolve(operation, end=inf) for operation in unknown]
 
 
 def _record_observed_value(seen: dict[str | None, float], operation: Operation) -> None:
@@ -200,9 +200,9 @@ class _LinearizationSearch:
 
     def run(self, initial: str | None) -> LinearizabilityViolation | None:
         """Search for a valid order of all successful operations. Return None if one exists, otherwise the violation."""
-        place = _SearchState(0, 0, initial)
-        tried = {place}
-        stack = [(self._list_next_steps(place), 0)]
+        start = _SearchState(0, 0, initial)
+        tried = {start}
+        stack = [(self._list_next_steps(start), 0)]
         steps = done = 0
         while done < self._certain:
             steps += 1
@@ -221,13 +221,13 @@ class _LinearizationSearch:
                     )
                 done -= self._path.pop().result is OperationResult.OK
                 continue
-            at, following = choices.pop()
+            index, following = choices.pop()
             if following in tried:
                 continue
             tried.add(following)
-            self._path.append(self._ordered[at])
-            done += self._ordered[at].result is OperationResult.OK
-            stack.append((self._list_next_steps(following), at))
+            self._path.append(self._ordered[index])
+            done += self._ordered[index].result is OperationResult.OK
+            stack.append((self._list_next_steps(following), index))
         return None
 
     def _list_next_steps(self, state: _SearchState) -> list[tuple[int, _SearchState]]:
@@ -237,15 +237,15 @@ class _LinearizationSearch:
         """
         candidates = self._list_candidate_operations(state)
         fitting: list[tuple[int, _SearchState]] = []
-        for at in candidates:
-            operation = self._ordered[at]
+        for index in candidates:
+            operation = self._ordered[index]
             if operation.kind is OperationKind.READ:
                 if operation.value == state.value:
-                    return [(at, _advance_state(state, at, state.value))]
+                    return [(index, _advance_state(state, index, state.value))]
             elif operation.kind is OperationKind.WRITE or operation.expected == state.value:
-                fitting.append((at, _advance_state(state, at, operation.value)))
+                fitting.append((index, _advance_state(state, index, operation.value)))
         if not fitting and len(self._path) >= len(self._best):
-            self._best, self._best_stuck = list(self._path), [self._ordered[at] for at in candidates]
+            self._best, self._best_stuck = list(self._path), [self._ordered[index] for index in candidates]
         fitting.sort(key=lambda choice: -self._ordered[choice[0]].end)
         return fitting
 
@@ -253,18 +253,18 @@ class _LinearizationSearch:
         """Return the indexes of the operations that may take effect next. These are the remaining operations that
         started before the earliest end time of any remaining operation.
         """
-        found: list[int] = []
+        candidates: list[int] = []
         first_end = inf
         mask = state.mask
-        for at in range(state.low, len(self._ordered)):
-            operation = self._ordered[at]
+        for index in range(state.low, len(self._ordered)):
+            operation = self._ordered[index]
             if operation.start > first_end:
                 break
             if not mask & 1:
-                found.append(at)
+                candidates.append(index)
                 first_end = min(first_end, operation.end)
             mask >>= 1
-        return [at for at in found if self._ordered[at].start <= first_end]
+        return [index for index in candidates if self._ordered[index].start <= first_end]
 
 
 def _advance_state(state: _SearchState, index: int, value: str | None) -> _SearchState:

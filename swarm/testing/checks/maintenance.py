@@ -126,14 +126,16 @@ class MaintenanceRules:
             if volume is None or volume.nodes != [node_id] or work.node_id != node_id or not work.spec.at_most_one:
                 continue
             group = [store.volumes.get_by_name(name) for name in self._volumes.find_colocated_volumes(volume.name)]
-            is_replicated = all(one is not None and one.nodes == [node_id] and one.copies.kept for one in group)
-            if any(one is not None and one.copies.rule.max_age_s is not None for one in group):
+            is_replicated = all(
+                member is not None and member.nodes == [node_id] and member.copies.kept for member in group
+            )
+            if any(member is not None and member.copies.rule.max_age_s is not None for member in group):
                 continue  # the limit applies to all of them, and may rule out the failover
             if any(
-                it.job_iteration is not None
-                for one in group
-                if one
-                for it in find_unfinished_consumers(store, one.name)
+                task.job_iteration is not None
+                for member in group
+                if member
+                for task in find_unfinished_consumers(store, member.name)
             ):
                 continue  # a job has no lease, so the failover would wait for it
             has_holder = any(store.node(copy.node_id) is not None for copy in volume.copies.kept)

@@ -51,9 +51,9 @@ class MembershipRules:
         return ""
 
     def _get_membership_at(self, index: int, default: Any) -> Any:
-        known = sorted(self._committed)
-        place = bisect_right(known, index)
-        return self._committed[known[place - 1]] if place else default
+        indexes = sorted(self._committed)
+        position = bisect_right(indexes, index)
+        return self._committed[indexes[position - 1]] if position else default
 
 
 add_released_names(__name__)

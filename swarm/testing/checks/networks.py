@@ -53,11 +53,11 @@ def find_network_problem(store: Store, machines: dict[str, SimulatedMachine]) ->
             nodes |= {node.id for node in store.nodes() if NETWORK_PLUGIN in node.description.plugins}
         for node_id in sorted(nodes & machines.keys()):
             node, bridges = store.node(node_id), machines[node_id].bridges
-            place = None if node is None else compute_node_network(network, node.number)
+            node_network = None if node is None else compute_node_network(network, node.number)
             problem = "the node has no address range on the network"
-            if place is not None:
-                there = evolve(place, host=_get_node_host(store, node_id))
-                problem = _find_bridge_problem(store, network, there, nodes - {node_id}, bridges)
+            if node_network is not None:
+                expected = evolve(node_network, host=_get_node_host(store, node_id))
+                problem = _find_bridge_problem(store, network, expected, nodes - {node_id}, bridges)
             if problem:
                 return f"node {node_id} on network {network.name}: {problem}"
     return ""
@@ -76,15 +76,15 @@ def _find_bridge_problem(
     if wrong := _find_misrouted_vip(store, network, bridge, expected):
         return wrong
     for name, addresses in expected.items():
-        found = names.lookup(network.name, name)
-        if found is None or set(found) != addresses or len(found) != len(addresses):
-            return f"{name} resolves to {found}, expected {sorted(addresses)}"
+        resolved = names.lookup(network.name, name)
+        if resolved is None or set(resolved) != addresses or len(resolved) != len(addresses):
+            return f"{name} resolves to {resolved}, expected {sorted(addresses)}"
     for service in store.services():
         for alias in _list_restricted_aliases(service.spec, network):
             if names.lookup(network.name, alias, find_stack(service.spec)) is None:
                 return f"the alias {alias} of {service.spec.name} does not resolve for its own stack"
-    known = names.get(network.name)
-    entries = () if known is None else known.to_full_change().entries
+    table = names.get(network.name)
+    entries = () if table is None else table.to_full_change().entries
     public = {
         name for entry in entries for name in entry.list_base_names() if not entry.make_claim(name, 0).is_restricted
     }
@@ -120,8 +120,8 @@ def _find_misrouted_vip(store: Store, network: Network, bridge: SimulatedBridge,
         for service, virtual in _get_virtual_ips(store, network).items()
         for address in virtual
     }
-    expected = {address: found for address, found in tasks.items() if found}
-    actual = {address: found for address, found in bridge.services.items() if found}
+    expected = {address: backends for address, backends in tasks.items() if backends}
+    actual = {address: backends for address, backends in bridge.services.items() if backends}
     return "" if actual == expected else f"the virtual IPs route to {actual}, expected {expected}"
 
 
@@ -144,23 +144,25 @@ def compute_expected_names(store: Store, network: Network) -> dict[str, set[str]
     for service in store.services():
         for use in service.spec.task.networks:
             if use.name == network.name:
-                own = service.spec.name
-                names.setdefault(f"tasks.{own}", set())
-                for name in (own, *(() if service.spec.confinement else use.aliases)):
-                    names.setdefault(name, set()).update(virtual.get(own, ()))
+                service_name = service.spec.name
+                names.setdefault(f"tasks.{service_name}", set())
+                for name in (service_name, *(() if service.spec.confinement else use.aliases)):
+                    names.setdefault(name, set()).update(virtual.get(service_name, ()))
     for task, use in _iter_attached_tasks(store, network):
         spec = store.spec_of(task)
         if spec is None or not task.is_live:
             continue
-        own_addresses = [one.addresses for one in task.status.addresses if one.network == network.name]
-        found = {address for addresses in own_addresses for address in addresses}
+        own_addresses = [
+            attachment.addresses for attachment in task.status.addresses if attachment.network == network.name
+        ]
+        task_addresses = {address for addresses in own_addresses for address in addresses}
         if task.status.state is not TaskState.RUNNING:
-            found = set()
-        names.setdefault(f"tasks.{spec.name}", set()).update(found)
+            task_addresses = set()
+        names.setdefault(f"tasks.{spec.name}", set()).update(task_addresses)
         for name in (spec.name, *(() if spec.confinement else use.aliases)):
-            names.setdefault(name, set()).update(virtual.get(spec.name, found))
-        if task.slot and found:
-            names.setdefault(f"{spec.name}.{task.slot}", set()).update(found)
+            names.setdefault(name, set()).update(virtual.get(spec.name, task_addresses))
+        if task.slot and task_addresses:
+            names.setdefault(f"{spec.name}.{task.slot}", set()).update(task_addresses)
     return names
 
 

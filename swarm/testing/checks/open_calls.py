@@ -26,8 +26,8 @@ def find_leaked_call(links: Iterable[tuple[str, Link]]) -> str:
                 ends[link.session, lane].append((host, connection.mux))
     for pair in ends.values():
         for (host, serving), (peer, asking) in zip(pair, reversed(pair), strict=True):
-            wanted = {number for number, call in asking._outgoing.items() if call.state is not MuxState.CANCELLED}
-            canceled_calls = serving._incoming.keys() - wanted
+            open_calls = {number for number, call in asking._outgoing.items() if call.state is not MuxState.CANCELLED}
+            canceled_calls = serving._incoming.keys() - open_calls
             if canceled_calls and serving is not asking:
                 return f"{host} is still serving {len(canceled_calls)} calls that {peer} has canceled"
     return ""

@@ -49,13 +49,13 @@ def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) 
 def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
     """Return the running tasks behind each port that is published in ingress mode."""
     ports = [port for service in store.services() for port in service.spec.ports if port.mode is PublishMode.INGRESS]
-    found: dict[int, list[tuple[Task, Port]]] = {port.published: [] for port in ports}
+    backends: dict[int, list[tuple[Task, Port]]] = {port.published: [] for port in ports}
     for task in store.tasks():
         spec = store.spec_of(task)
         for port in () if spec is None else spec.ports:
             if port.mode is PublishMode.INGRESS and task.is_live and task.status.state is TaskState.RUNNING:
-                found[port.published].append((task, port))
-    return found
+                backends[port.published].append((task, port))
+    return backends
 
 
 def _count_expected_targets(
@@ -64,17 +64,17 @@ def _count_expected_targets(
     """Count the targets that the local node should route a published port to. A local task is a target itself; for a
     remote task, the target is the address of the task's node.
     """
-    places: Counter[str] = Counter()
+    targets: Counter[str] = Counter()
     for task, published in tasks:
         node = store.node(task.node_id)
         assert node is not None, "a running task must have a node"
         if node.number == local_node_number:
-            places[
+            targets[
                 f"{task.status.published_at or f'10.127.{local_node_number}.{local_node_number}'} . {published.target}"
             ] += 1
         else:
-            places[f"10.127.{node.number}.{local_node_number} . {port}"] += 1
-    return places
+            targets[f"10.127.{node.number}.{local_node_number} . {port}"] += 1
+    return targets
 
 
 def _count_actual_targets(data_plane: MemoryDataPlane, port: int) -> Counter[str]:
@@ -86,7 +86,7 @@ def _count_actual_targets(data_plane: MemoryDataPlane, port: int) -> Counter[str
         return Counter()
     picked = range(int(verdict.rpartition("-")[2]))
     return Counter(
-        data_plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + at:#x}"), "nowhere") for at in picked
+        data_plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + index:#x}"), "nowhere") for index in picked
     )
 
 

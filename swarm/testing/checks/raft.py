@@ -60,7 +60,7 @@ class RaftRules:
         self.terms[host] = core.term
         if state.id not in self._disks:
             # This host's previous member lost its log, but its earlier messages may still be in transit.
-            self._disks = {one: its for one, its in self._disks.items() if its is not machine}
+            self._disks = {member_id: its for member_id, its in self._disks.items() if its is not machine}
             self._disks[state.id] = machine
         if core.is_leader and self._leaders.get(core.term) != state.id:
             if core.term in self._leaders:
@@ -110,7 +110,7 @@ class RaftRules:
         have temporarily replaced the other entries.
         """
         disk, term, index = self._acknowledged.get(state.id, (None, 0, 0))
-        committed = max((known for led, known in self._committed.items() if led <= term), default=0)
+        committed = max((commit for led, commit in self._committed.items() if led <= term), default=0)
         if disk is machine.log and state.log.last_index < min(index, committed) and not state.is_recovering:
             yield (
                 f"{machine.name} restarted with a log that ends at index {state.log.last_index}, "

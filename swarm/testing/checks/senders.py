@@ -47,7 +47,7 @@ class SenderRules:
         """Update the known nodes and users from a committed change."""
         node = event.after
         if isinstance(node, Cluster):
-            self.people.update(person.name for person in node.people)
+            self.people.update(user.name for user in node.people)
         if isinstance(node, Node):
             self.hosts[node.id] = node.description.hostname or self.hosts.get(node.id, "")
             if Role.MANAGER in (node.role, node.spec.desired_role):

@@ -109,14 +109,18 @@ class SlotRules:
     def check_start(self, store: Store, started: SimulatedTask) -> Iterator[str]:
         """Check a task that is starting on a host, and yield any violations."""
         work = started.workload
-        place = (work.service_id, work.slot, work.node_id if isinstance(work.spec.mode, Global | GlobalJob) else None)
-        others = [one for one in self._running.get(place, ()) if one.is_running]
-        self._running[place] = [*others, started]
+        slot_key = (
+            work.service_id,
+            work.slot,
+            work.node_id if isinstance(work.spec.mode, Global | GlobalJob) else None,
+        )
+        others = [running for running in self._running.get(slot_key, ()) if running.is_running]
+        self._running[slot_key] = [*others, started]
         service, task = store.service(work.service_id), store.task(work.task_id)
         if service is None or task is None:
             return
-        for one in others:
-            other = store.task(one.workload.task_id)
+        for running in others:
+            other = store.task(running.workload.task_id)
             if other is not None and not self._may_overlap(store, service, task, other):
                 yield (
                     f"slot {task.slot} of {service.spec.name}: task {task.id} was started while task "
@@ -128,21 +132,25 @@ class SlotRules:
         """Reset the checker after a backup has been restored. The restored cluster does not know the tasks that started
         after the backup was taken, so those tasks do not block other tasks.
         """
-        known = {task.id for task in store.tasks() if task.status.state is TaskState.RUNNING}
-        for place, tasks in self._running.items():
-            self._running[place] = [one for one in tasks if one.workload.task_id in known]
+        running_ids = {task.id for task in store.tasks() if task.status.state is TaskState.RUNNING}
+        for slot_key, tasks in self._running.items():
+            self._running[slot_key] = [running for running in tasks if running.workload.task_id in running_ids]
 
     def _may_overlap(self, store: Store, service: Service, task: Task, other_task: Task) -> bool:
         """Return True if a documented exception allows a task to run alongside another task in its slot."""
-        unleased = [one for one in (task, other_task) if (spec := store.spec_of(one)) is None or not spec.at_most_one]
+        unleased = [
+            candidate
+            for candidate in (task, other_task)
+            if (spec := store.spec_of(candidate)) is None or not spec.at_most_one
+        ]
         if len(unleased) < 2:
             # A task that started before `at_most_one` was set has no lease, so it keeps running on a lost node.
-            return any(one.id in self._left for one in unleased)
+            return any(candidate.id in self._left for candidate in unleased)
         if task.id in self._left or other_task.id in self._left:
             return True
         if other_task.job_iteration != task.job_iteration:
             return True  # a new run of a job does not wait for the one that it replaces
-        orders = [one.update for one in (store.spec_of(task), service.spec) if one is not None]
+        orders = [spec.update for spec in (store.spec_of(task), service.spec) if spec is not None]
         if any(update is not None and update.order is UpdateOrder.START_FIRST for update in orders):
             return True
         # A new task waits only a limited time for the old one to stop.
@@ -164,8 +172,8 @@ class SlotRules:
             node.spec.availability is Availability.DRAIN or now - self._drained.get(node.id, -inf) < DECISION_LAG_S
         ):
             return True
-        left, before = self._away.get(node.id, (-inf, node.status))
-        statuses = [node.status, before] if now - left < DECISION_LAG_S else [node.status]
+        left_at, before = self._away.get(node.id, (-inf, node.status))
+        statuses = [node.status, before] if now - left_at < DECISION_LAG_S else [node.status]
         return any(self._is_node_lost(store, status, spec) for status in statuses for spec in specs)
 
     def _is_node_lost(self, store: Store, status: NodeStatus, spec: ServiceSpec) -> bool:

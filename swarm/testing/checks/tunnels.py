@@ -36,10 +36,10 @@ class TunnelChecker:
         """
         for machine in self._wire.machines.values():
             for address in machine.get_destinations():
-                mine, target = machine.get_key_pair(address)
+                sender_key, target = machine.get_key_pair(address)
                 keys = self._keys.get((machine.host, address), frozenset())
                 if target:
-                    keys = self._keys[machine.host, address] = frozenset((mine, target))
+                    keys = self._keys[machine.host, address] = frozenset((sender_key, target))
                 if target and (end := self._wire.find_device(target)) is not None:
                     self._receivers[address] = end.machine
                 receiver = self._receivers.get(address)

@@ -27,9 +27,14 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
 
     An update does not wait for the tasks in `once_paused`, so they are not counted.
     """
-    made = store.task(task_id)
-    service = None if made is None else store.service(made.service_id)
-    if made is None or service is None or made.origin is not TaskOrigin.UPDATE or made.revision != service.revision:
+    new_task = store.task(task_id)
+    service = None if new_task is None else store.service(new_task.service_id)
+    if (
+        new_task is None
+        or service is None
+        or new_task.origin is not TaskOrigin.UPDATE
+        or new_task.revision != service.revision
+    ):
         return ""
     status = service.update_status
     is_back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
@@ -38,11 +43,11 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         task
         for task in store.tasks_of_service(service.id)
         if task.origin is TaskOrigin.UPDATE
-        and task.revision == made.revision
+        and task.revision == new_task.revision
         and task.is_live
         and task.status.state < TaskState.RUNNING
     ]
-    newest = max((task.created_at for task in steps), default=made.created_at)
+    newest = max((task.created_at for task in steps), default=new_task.created_at)
     ready = {
         node.id
         for node in store.nodes()

@@ -129,7 +129,9 @@ class VolumeHistory:
 
     def is_current(self, writes: Writes) -> bool:
         """Return True if some task may start on this content."""
-        return any(writes == one.writes for one in self.branches) or any(one.allows(writes) for one in self.permits)
+        return any(writes == branch.writes for branch in self.branches) or any(
+            permit.allows(writes) for permit in self.permits
+        )
 
     def is_held_by(self, disk: VolumeDisk) -> bool:
         """Return True if the disk counts as holding the volume's current data.
@@ -137,7 +139,7 @@ class VolumeHistory:
         A disk counts if the data is at its mount point, if an operator chose a directory on it, or if it held the data
         until the data was deleted.
         """
-        if disk in self.emptied or any(one.disk is disk for one in self.permits):
+        if disk in self.emptied or any(permit.disk is disk for permit in self.permits):
             return True
         tree = disk.find_mounted(self.name)
         return tree is not None and self.is_current(tree.writes)
@@ -161,7 +163,9 @@ def list_mounted_volumes(spec: ServiceSpec, slot: int) -> list[str]:
     runtime = spec.task.runtime
     mounts = runtime.mounts if isinstance(runtime, ContainerSpec) else ()
     return [
-        one.source.replace(SLOT_PLACEHOLDER, str(slot)) for one in mounts if one.type is MountType.VOLUME and one.source
+        mount.source.replace(SLOT_PLACEHOLDER, str(slot))
+        for mount in mounts
+        if mount.type is MountType.VOLUME and mount.source
     ]
 
 
@@ -274,7 +278,9 @@ class VolumeRules:
     @staticmethod
     def _find_mount(spec: ServiceSpec, slot: int, name: str) -> Mount:
         assert isinstance(spec.task.runtime, ContainerSpec), "only container tasks can mount volumes"
-        return next(one for one in spec.task.runtime.mounts if one.source.replace(SLOT_PLACEHOLDER, str(slot)) == name)
+        return next(
+            mount for mount in spec.task.runtime.mounts if mount.source.replace(SLOT_PLACEHOLDER, str(slot)) == name
+        )
 
     def _has_primary_node_since(self, name: str, time: float) -> bool:
         volume = self._store.volumes.get_by_name(name)
@@ -294,7 +300,7 @@ class VolumeRules:
         if is_permitted:
             for branch in history.branches:
                 branch.is_original = branch.is_secondary = False  # either may be meant to replace the other
-        is_secondary = any(one.is_original for one in history.branches)
+        is_secondary = any(other.is_original for other in history.branches)
         history.branches.append(WriteBranch(NO_WRITES, self._store.version, is_secondary))
         return history.branches[-1]
 
@@ -319,8 +325,8 @@ class VolumeRules:
             history.may_conflict = True
         else:
             return None
-        related = [one for one in history.branches if not one.writes.isdisjoint(writes)]
-        history.branches = [one for one in history.branches if one not in related]
+        related = [other for other in history.branches if not other.writes.isdisjoint(writes)]
+        history.branches = [other for other in history.branches if other not in related]
         for other_branch in history.branches:
             other_branch.is_secondary, other_branch.is_original = True, False
         history.branches.append(WriteBranch(writes, related[0].origin_index if related else self._store.version))
@@ -334,7 +340,7 @@ class VolumeRules:
         if not is_scaled:
             for other in history.branches:
                 other.is_original, other.is_secondary = other is branch, other is not branch
-        if sum(not one.is_secondary for one in history.branches) > 1:
+        if sum(not other.is_secondary for other in history.branches) > 1:
             return  # The permits and incidents may apply to one of the other branches.
         history.permits = [permit for permit in history.permits if permit.settled_at >= placed_at]
         history.emptied.clear()
@@ -365,13 +371,13 @@ class VolumeRules:
         )
 
     def _describe_writes(self, history: VolumeHistory, writes: Writes) -> str:
-        branch = next((one for one in history.branches if not one.is_secondary), WriteBranch(NO_WRITES, 0))
-        found = (
+        branch = next((branch for branch in history.branches if not branch.is_secondary), WriteBranch(NO_WRITES, 0))
+        summary = (
             f"{len(writes & branch.writes)} of the {len(branch.writes)} acknowledged writes of volume {history.name}"
         )
         foreign = f", and {len(writes - branch.writes)} unrelated writes" if writes - branch.writes else ""
         announced = ", ".join(sorted({permit.loss for permit in history.permits})) or "none"
-        return f"{found}{foreign} (announced losses: {announced})"
+        return f"{summary}{foreign} (announced losses: {announced})"
 
     # --- disks -----------------------------------------------------------------------------------------------------
     def record_snapshot(self, name: str, writes: Writes) -> None:
@@ -405,10 +411,10 @@ class VolumeRules:
         """Allow the loss of any data that is removed from a disk inside the `with` block. Use this for a hardware
         failure, or when an operator deletes a volume.
         """
-        held = [history for history in self.histories.values() if history.is_held_by(disk)]
-        before = {history.name: disk.find_mounted(history.name) for history in held}
+        histories = [history for history in self.histories.values() if history.is_held_by(disk)]
+        before = {history.name: disk.find_mounted(history.name) for history in histories}
         yield
-        for history in held:
+        for history in histories:
             if disk not in self.disks or disk.find_mounted(history.name) is not before[history.name]:
                 history.emptied.append(disk)
                 self._doomed.update(() if (tree := before[history.name]) is None else self._get_writes_at_risk(tree))
@@ -475,12 +481,12 @@ class VolumeRules:
         lost = [*history.branches]
 
         def allows(writes: Writes) -> bool:
-            if loss is not DataLossCause.AUTOMATIC and any(one.writes == writes for one in history.branches):
+            if loss is not DataLossCause.AUTOMATIC and any(branch.writes == writes for branch in history.branches):
                 return True  # another replica's data
             taken_at = history.snapshots.get(writes)
             if taken_at is None or now - taken_at > max_age_s + self.clock_error_s + DECISION_DELAY_MAX_S:
                 return False
-            return any(writes <= one.writes for one in lost) or any(permit.disk is not None for permit in earlier)
+            return any(writes <= branch.writes for branch in lost) or any(permit.disk is not None for permit in earlier)
 
         history.permits.append(DataLossPermit(loss, allows, now + DECISION_DELAY_MAX_S))
         history.switched_index = self._store.version
@@ -513,10 +519,10 @@ class VolumeRules:
             for service in self._store.services()
             for slot in {1, *self._store.slots_of_service(service.id)}
         ]
-        found = {name}
-        while more := [names for names in uses if names & found and not names <= found]:
-            found = found.union(*more)
-        return found
+        colocated = {name}
+        while more := [names for names in uses if names & colocated and not names <= colocated]:
+            colocated = colocated.union(*more)
+        return colocated
 
     # --- the store -------------------------------------------------------------------------------------------------
     def _handle_message(self, message: object) -> None:
@@ -568,8 +574,8 @@ class VolumeRules:
         for history in self.histories.values():
             volume = self._store.volumes.get_by_name(history.name)
             holders = [] if volume is None else [*volume.nodes, *(copy.node_id for copy in volume.copies.kept)]
-            originals = [one for one in history.branches if not one.is_secondary]
-            is_known = bool(holders) and all(one.origin_index <= index for one in originals)
+            originals = [branch for branch in history.branches if not branch.is_secondary]
+            is_known = bool(holders) and all(branch.origin_index <= index for branch in originals)
             history.restore = RestoredVolumeState(now, is_known, frozenset(holders), history.switched_index >= index)
             history.may_conflict |= history.restore.has_switched or not is_known
             for branch in history.branches:
@@ -585,17 +591,17 @@ class VolumeRules:
     def justify_wait(self, name: str) -> str:
         """Return why the cluster cannot find a volume's newest data without an operator, or "" if it should be able to."""
         history = self.get_history(name)
-        present = [self.disk_of(node.id) for node in self._store.nodes()]
+        cluster_disks = [self.disk_of(node.id) for node in self._store.nodes()]
         if history.emptied:
             return "the volume's data was destroyed"
-        if any(history.is_held_by(disk) for disk in self.disks if disk not in present):
+        if any(history.is_held_by(disk) for disk in self.disks if disk not in cluster_disks):
             return "the disk that holds the volume belongs to no node of the cluster"
         if any(permit.disk is not None and not permit.is_used for permit in history.permits):
             return "the directory that an operator chose may no longer be usable"
         if history.may_conflict:
             return "the volume may have diverged after a restore"
         holders = () if history.restore is None else history.restore.holders
-        if any(self.disk_of(id) is None or self.disk_of(id) not in present for id in holders):
+        if any(self.disk_of(id) is None or self.disk_of(id) not in cluster_disks for id in holders):
             return "a node listed in the backup no longer exists"
         if not history.branches:
             volume = self._store.volumes.get_by_name(name)

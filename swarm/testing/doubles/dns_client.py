@@ -40,20 +40,20 @@ def parse_reply(reply: bytes, query: bytes) -> DnsReply:
     assert id == int.from_bytes(query[:2]) and flags & 0x8000 and questions == 1 and not authorities
     question_end = query.index(b"\0", 12) + 5
     assert reply[12:question_end] == query[12:question_end], "the reply must repeat the question exactly"
-    at, addresses, ttls_s, names, owner = question_end, [], set(), [], 0xC00C
+    offset, addresses, ttls_s, names, owner = question_end, [], set(), [], 0xC00C
     for _ in range(answers):
-        name, type, class_, ttl_s, length = struct.unpack_from("!HHHLH", reply, at)
+        name, type, class_, ttl_s, length = struct.unpack_from("!HHHLH", reply, offset)
         assert (name, class_) == (owner, 1)
         if type == CNAME:
-            owner = 0xC000 | at + 12
+            owner = 0xC000 | offset + 12
         elif type == PTR:
-            names.append(_parse_domain_name(reply[at + 12 : at + 12 + length]))
+            names.append(_parse_domain_name(reply[offset + 12 : offset + 12 + length]))
         else:
             assert (type, length) in ((A, 4), (AAAA, 16))
-            addresses.append(str(ip_address(reply[at + 12 : at + 12 + length])))
+            addresses.append(str(ip_address(reply[offset + 12 : offset + 12 + length])))
             ttls_s.add(ttl_s)
-        at += 12 + length
-    assert len(reply) == at + 11 * additional, "the reply must have no trailing bytes"
+        offset += 12 + length
+    assert len(reply) == offset + 11 * additional, "the reply must have no trailing bytes"
     return DnsReply(id, flags & 15, bool(flags & 0x0200), tuple(addresses), frozenset(ttls_s), tuple(names))
 
 

@@ -34,8 +34,8 @@ class SimulatedLoads:
             raise ExecutorError("the simulated host cannot measure resource usage")
         now = trio.current_time()
         for workload in workloads:
-            cpu_s, at = self._spent.get(workload.task_id, (0.0, now))
-            self._spent[workload.task_id] = cpu_s + (now - at) * self.cores(workload), now
+            cpu_s, sampled_at = self._spent.get(workload.task_id, (0.0, now))
+            self._spent[workload.task_id] = cpu_s + (now - sampled_at) * self.cores(workload), now
         return {
             workload.task_id: TaskResourceUsage(self._spent[workload.task_id][0], SIMULATED_TASK_MEMORY_BYTES, now)
             for workload in workloads

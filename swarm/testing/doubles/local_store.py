@@ -68,8 +68,8 @@ class LocalStoreActor(Actor):
 
     @handles(HoldProposals)
     def hold_proposals(self, request: HoldProposals, _turn: Turn[None]) -> None:
-        held, self._held = self._held or [], [] if request.held else None
-        for proposal, later in held:
+        proposals, self._held = self._held or [], [] if request.held else None
+        for proposal, later in proposals:
             later.answer(self._commit_transactions(proposal.groups))
 
     @handles(RefuseProposals)

@@ -66,9 +66,11 @@ class MemoryLogStore:
         Entries covered by the snapshot are kept, and so is at least one entry.
         """
         before = self.entries[-1].index if self.entries else 0
-        kept = max(len(self.entries) - count, 1)
+        keep_count = max(len(self.entries) - count, 1)
         covered = self.snapshot.meta.index if self.snapshot is not None else 0
-        self.entries = [entry for at, entry in enumerate(self.entries) if at < kept or entry.index <= covered]
+        self.entries = [
+            entry for position, entry in enumerate(self.entries) if position < keep_count or entry.index <= covered
+        ]
         last = self.entries[-1].index if self.entries else covered
         self.hard_state = evolve(self.hard_state, commit=min(self.hard_state.commit, last))
         self.gap, self.acknowledged = gap, before

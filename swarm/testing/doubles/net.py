@@ -132,17 +132,17 @@ class MemoryNet:
             raise DialError(f"cannot connect to {address}: the server's certificate belongs to a different cluster")
         if listener.peer.role is not PeerRole.MANAGER:
             raise DialError(f"cannot connect to {address}: the server's certificate is not a manager certificate")
-        forth, here = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
-        back, there = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
-        near = MemoryTransport(listener.peer, address, forth, there)
-        far = MemoryTransport(me, f"{self.host}:{self.network.allocate_port()}", back, here)
-        self.network.connections.append((near, far))
+        forth, server_inbox = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
+        back, client_inbox = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
+        client_end = MemoryTransport(listener.peer, address, forth, client_inbox)
+        server_end = MemoryTransport(me, f"{self.host}:{self.network.allocate_port()}", back, server_inbox)
+        self.network.connections.append((client_end, server_end))
         with trio.move_on_after(timeout_s):
             try:
-                await listener.connect(far)
+                await listener.connect(server_end)
             except (trio.ClosedResourceError, trio.BrokenResourceError):
                 raise DialError(f"cannot connect to {address}: the server stopped listening") from None
-            return near
+            return client_end
         raise DialError(f"cannot connect to {address}: no response within {timeout_s:g} s")
 
 

@@ -89,9 +89,9 @@ class ProbeRef:
     async def next(self, message_class: type[R], *, count: int = 1) -> R:
         """Wait for the `count`th message of a class to be sent, and return it."""
         while True:
-            found = [message for message in self.sent if type(message) is message_class]
-            if len(found) >= count:
-                return found[count - 1]
+            matches = [message for message in self.sent if type(message) is message_class]
+            if len(matches) >= count:
+                return matches[count - 1]
             await self._changed.wait()
 
     def refuse(self, message_class: type, code: ErrorCode, text: str) -> None:

@@ -32,8 +32,8 @@ class MemoryTaskStore:
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
         await self._simulate_write()
         for stored in tasks:
-            known = self.tasks.get(stored.task.id)
-            status = stored.status if stored.status is not None or known is None else known.status
+            existing = self.tasks.get(stored.task.id)
+            status = stored.status if stored.status is not None or existing is None else existing.status
             self.tasks[stored.task.id] = evolve(stored, status=status)
         for id in removed:
             self.tasks.pop(id, None)

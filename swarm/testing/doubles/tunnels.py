@@ -60,16 +60,18 @@ class SimulatedTunnelNetwork:
 
     def renew_sessions(self, near: TunnelDevice) -> None:
         """Repeat the handshake for each of the device's expired sessions whose peer is reachable now."""
-        mine = near.machine.devices[near.device]
-        for public in mine.peers:
-            keys, far = frozenset((mine.public, public)), self.find_device(public)
+        local = near.machine.devices[near.device]
+        for public in local.peers:
+            keys, remote = frozenset((local.public, public)), self.find_device(public)
             is_due = trio.current_time() - self.shaken_at.get(keys, -REKEY_INTERVAL_S) >= REKEY_INTERVAL_S
-            if not is_due or far is None or mine.public not in far.machine.devices[far.device].peers:
+            if not is_due or remote is None or local.public not in remote.machine.devices[remote.device].peers:
                 continue
-            if self.carries(near.machine.host, far.machine.host) and self.carries(far.machine.host, near.machine.host):
+            if self.carries(near.machine.host, remote.machine.host) and self.carries(
+                remote.machine.host, near.machine.host
+            ):
                 self.shaken_at[keys] = trio.current_time()
                 near.machine.record_handshake(near.device, public)
-                far.machine.record_handshake(far.device, mine.public)
+                remote.machine.record_handshake(remote.device, local.public)
 
 
 @define(eq=False)
@@ -92,8 +94,8 @@ class MemoryTunnels:
 
     def power_off(self) -> None:
         """Simulate a power loss: drop all devices, routes and sessions."""
-        gone = {device.public for device in self.devices.values()}
-        for keys in [keys for keys in self.wire.shaken_at if keys & gone]:
+        lost_keys = {device.public for device in self.devices.values()}
+        for keys in [keys for keys in self.wire.shaken_at if keys & lost_keys]:
             del self.wire.shaken_at[keys]
         self.devices.clear()
         self.ways.clear()
@@ -104,8 +106,8 @@ class MemoryTunnels:
         self._set_peer(device, public, evolve(peer, handshake_at=float(self.clock.now())))
 
     def _set_peer(self, device: str, public_key: str, peer: WireGuardPeer) -> None:
-        found = self.devices[device]
-        self.devices[device] = evolve(found, peers={**found.peers, public_key: peer})
+        current = self.devices[device]
+        self.devices[device] = evolve(current, peers={**current.peers, public_key: peer})
 
     def get_destinations(self) -> frozenset[str]:
         """Return the addresses to which this host sends overlay network frames. These are tunnel addresses for
@@ -118,37 +120,37 @@ class MemoryTunnels:
         """Return the sender's and the receiver's public key for frames to this address. The receiver's key is empty if
         no frames are sent.
         """
-        way = self.ways.get(address)
-        device = None if way is None else self.devices.get(way.device)
+        route = self.ways.get(address)
+        device = None if route is None else self.devices.get(route.device)
         if device is None:
             return "", ""
-        found = (public for public, peer in device.peers.items() if address in peer.addresses)
-        return device.public, next(found, "")
+        peer_keys = (public for public, peer in device.peers.items() if address in peer.addresses)
+        return device.public, next(peer_keys, "")
 
     def explain_rejection(self, address: str) -> str:
         """Return why the host at this address rejects this host's frames, or "" if it accepts them."""
-        mine, target = self.get_key_pair(address)
+        sender_key, target = self.get_key_pair(address)
         if not target:
             return "no WireGuard device routes to the address"
-        far = self.wire.find_device(target)
-        if far is None:
+        receiver = self.wire.find_device(target)
+        if receiver is None:
             return "the receiver no longer has the WireGuard key that the sender encrypts to"
-        peer, source = far.machine.devices[far.device].peers.get(mine), self.ways[address].source
+        peer, source = receiver.machine.devices[receiver.device].peers.get(sender_key), self.ways[address].source
         if peer is None:
             return "the receiver does not know the sender's key"
         if source not in peer.addresses:
             return f"source address {source} is not among the allowed IPs of the sender's key"
-        return "" if source in far.machine.ways else f"the receiver has no route to {source}"
+        return "" if source in receiver.machine.ways else f"the receiver has no route to {source}"
 
     def _count_received_frames(self) -> None:
         """Count one received frame from each host that sends to one of this host's devices."""
         for machine in self.wire.machines.values():
             for address in machine.get_destinations():
-                mine, target = machine.get_key_pair(address)
+                sender_key, target = machine.get_key_pair(address)
                 for name, device in tuple(self.devices.items()):
-                    if target and device.public == target and mine in device.peers:
-                        peer = device.peers[mine]
-                        self._set_peer(name, mine, evolve(peer, received=peer.received + DATA_PACKET_BYTES_MIN))
+                    if target and device.public == target and sender_key in device.peers:
+                        peer = device.peers[sender_key]
+                        self._set_peer(name, sender_key, evolve(peer, received=peer.received + DATA_PACKET_BYTES_MIN))
 
     # --- TunnelDevices ----------------------------------------------------------------------------------------------
     async def describe_unavailability(self) -> str:
@@ -182,7 +184,7 @@ class MemoryTunnels:
 
     async def set_routes(self, ways: Collection[TunnelRoute]) -> None:
         await self._simulate_change()
-        self.ways = {way.to: way for way in ways}
+        self.ways = {route.to: route for route in ways}
         self.wire.on_change()
 
     async def add_peers(self, device: str, peers: Mapping[str, WireGuardPeer]) -> None:
@@ -190,21 +192,21 @@ class MemoryTunnels:
         new peer.
         """
         await self._simulate_change()
-        taken = {address for peer in peers.values() for address in peer.addresses}
-        found = self.devices[device]
+        reassigned = {address for peer in peers.values() for address in peer.addresses}
+        current = self.devices[device]
         others = {
-            public: evolve(peer, addresses=peer.addresses - taken)
-            for public, peer in found.peers.items()
+            public: evolve(peer, addresses=peer.addresses - reassigned)
+            for public, peer in current.peers.items()
             if public not in peers
         }
-        self.devices[device] = evolve(found, peers={**others, **peers})
+        self.devices[device] = evolve(current, peers={**others, **peers})
         self.wire.on_change()
 
     async def remove_peers(self, device: str, public_keys: Sequence[str]) -> None:
         await self._simulate_change()
-        found = self.devices[device]
-        left = {public: peer for public, peer in found.peers.items() if public not in public_keys}
-        self.devices[device] = evolve(found, peers=left)
+        current = self.devices[device]
+        remaining = {public: peer for public, peer in current.peers.items() if public not in public_keys}
+        self.devices[device] = evolve(current, peers=remaining)
         self.wire.on_change()
 
     async def restrict_traffic(self, ports: Collection[int]) -> None:
@@ -224,8 +226,8 @@ class MemoryTunnels:
         )
 
     def _can_reach(self, address: str) -> bool:
-        far = self.wire.find_device(self.get_key_pair(address)[1])
-        return far is not None and self.wire.carries(self.host, far.machine.host)
+        receiver = self.wire.find_device(self.get_key_pair(address)[1])
+        return receiver is not None and self.wire.carries(self.host, receiver.machine.host)
 
     async def close(self, device: str) -> None:
         await self._simulate_change()

@@ -46,15 +46,20 @@ class SimulatedContainerController(SimulatedController):
         running = await super().start()
         task = self._machine.tasks[self._workload.task_id]
         if not task.addresses:
-            task.addresses = tuple(self._allocate_address(place) for place in self._workload.networks)
-        place = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
-        return evolve(running, addresses=task.addresses, published_at=place)
+            task.addresses = tuple(self._allocate_address(network) for network in self._workload.networks)
+        address = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
+        return evolve(running, addresses=task.addresses, published_at=address)
 
     def _allocate_address(self, network: NodeNetwork) -> TaskAddress:
-        taken = {one.address for task in self._machine.tasks.values() if task.is_running for one in task.addresses}
+        used = {
+            attachment.address
+            for task in self._machine.tasks.values()
+            if task.is_running
+            for attachment in task.addresses
+        }
         every = IPv4Network(network.range)
         index = next(
-            index for index in range(FIRST_ADDRESS_INDEX, every.num_addresses) if str(every[index]) not in taken
+            index for index in range(FIRST_ADDRESS_INDEX, every.num_addresses) if str(every[index]) not in used
         )
         ipv6 = str(IPv6Network(network.range_ipv6)[index]) if network.range_ipv6 else ""
         return TaskAddress(network.name, str(every[index]), ipv6)

@@ -118,8 +118,8 @@ def _wake_or_defer_task(self: Any, task: Any, *next_send: Any) -> None:
     any process is suspended.
     """
     wake(self, task, *next_send)
-    if (held := _stopped_processes.get(task.context.get(CURRENT_PROCESS))) is not None:
-        held[0].append(self.runq.pop())
+    if (deferred := _stopped_processes.get(task.context.get(CURRENT_PROCESS))) is not None:
+        deferred[0].append(self.runq.pop())
 
 
 def stop_process(process: object) -> None:
@@ -154,10 +154,10 @@ def call_process_at(time: float, function: Callable[[], object]) -> None:
     context = copy_context()
 
     def run_or_defer() -> None:
-        if (held := _stopped_processes.get(context.get(CURRENT_PROCESS))) is None:
+        if (deferred := _stopped_processes.get(context.get(CURRENT_PROCESS))) is None:
             context.run(function)
         else:
-            held[1].append(run_or_defer)
+            deferred[1].append(run_or_defer)
 
     call_at(time, run_or_defer)
 

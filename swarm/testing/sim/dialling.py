@@ -48,25 +48,29 @@ class SimNet:
         await trio.lowlevel.checkpoint()
         await self._life.check()
         listener = await self._reach_listener(address, timeout_s)
-        mine = None if anonymous else self._credentials
-        there = self._verify_server(address, listener, anonymous)
-        here = ANONYMOUS
-        if mine is not None:
+        credentials = None if anonymous else self._credentials
+        server_peer = self._verify_server(address, listener, anonymous)
+        client_peer = ANONYMOUS
+        if credentials is not None:
             assert listener.credentials is not None, "the listener must have credentials once the server is verified"
             try:
-                here = verify_chain(mine.certificate_pem, listener.credentials.root_pem, self._clock.now())
+                client_peer = verify_chain(
+                    credentials.certificate_pem, listener.credentials.root_pem, self._clock.now()
+                )
             except CertificateError as error:
                 raise DialError(
                     f"cannot connect to {address}: the server refused this node's certificate: {error}"
                 ) from None
         forth, back = self._network.connect(self._life, listener.life)
-        far = SimTransport(listener.life, here, f"{self._life.host}:{self._network.allocate_port()}", back, forth)
+        server_end = SimTransport(
+            listener.life, client_peer, f"{self._life.host}:{self._network.allocate_port()}", back, forth
+        )
         try:
             with trio.fail_after(timeout_s):
-                await listener.queue.send(far)
+                await listener.queue.send(server_end)
         except (trio.ClosedResourceError, trio.BrokenResourceError, trio.TooSlowError):
             raise DialError(f"cannot connect to {address}: the server stopped listening") from None
-        return SimTransport(self._life, there, address, forth, back)
+        return SimTransport(self._life, server_peer, address, forth, back)
 
     async def _reach_listener(self, address: str, timeout_s: float) -> SimListener:
         """Wait as long as the handshakes would take, and return the listener at the address. Raise `DialError` if it is
@@ -83,16 +87,16 @@ class SimNet:
         raise DialError(f"cannot connect to {address}: no response within {timeout_s:g} s")
 
     def _verify_server(self, address: str, listener: SimListener, anonymous: bool) -> Peer:
-        theirs = listener.credentials
-        if theirs is None:
+        credentials = listener.credentials
+        if credentials is None:
             raise DialError(f"cannot connect to {address}: the server has no certificate")
         try:
             if self._credentials is None or (anonymous and not self._credentials.root_pem):
-                there = parse_peer(theirs.certificate_pem)
+                peer = parse_peer(credentials.certificate_pem)
             else:
-                there = verify_chain(theirs.certificate_pem, self._credentials.root_pem, self._clock.now())
+                peer = verify_chain(credentials.certificate_pem, self._credentials.root_pem, self._clock.now())
         except CertificateError as error:
             raise DialError(f"cannot connect to {address}: {error}") from None
-        if there.role is not PeerRole.MANAGER:
+        if peer.role is not PeerRole.MANAGER:
             raise DialError(f"cannot connect to {address}: the server's certificate is not a manager certificate")
-        return there
+        return peer

@@ -29,9 +29,9 @@ class SimDockerSocket:
         """Open a new connection. Raise `ConnectionRefusedError` if no daemon is listening."""
         if self._listener is None:
             raise ConnectionRefusedError
-        ours, theirs = trio.testing.memory_stream_pair()
-        self._listener.waiting.send_nowait(theirs)
-        return ours
+        client_end, server_end = trio.testing.memory_stream_pair()
+        self._listener.waiting.send_nowait(server_end)
+        return client_end
 
 
 class _DockerSocketListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):

@@ -114,10 +114,10 @@ class SimImageMover:
                     tuple(images.values()), TRANSFER_PORT, engine_directory="", is_disk_full=False
                 )
             case transfer.ShareImage():
-                found = [image for image in images.values() if image.name == add_default_tag(request.image)]
+                matches = [image for image in images.values() if image.name == add_default_tag(request.image)]
                 return (
-                    found[-1]
-                    if found
+                    matches[-1]
+                    if matches
                     else Failure(FailureKind.IMAGE_NOT_FOUND, "the image does not exist on this node")
                 )
             case transfer.FetchImage():

@@ -241,9 +241,9 @@ class SimNetwork:
 
     def unblock(self, source: str, target: str) -> None:
         """Undo one `block`."""
-        left = self.blocked.get((source, target), 0) - 1
-        if left > 0:
-            self.blocked[source, target] = left
+        remaining = self.blocked.get((source, target), 0) - 1
+        if remaining > 0:
+            self.blocked[source, target] = remaining
             return
         self.blocked.pop((source, target), None)
         self._unblocked.set()
@@ -267,15 +267,15 @@ class SimNetwork:
 
     def cut(self, host: str, other: str | None = None) -> int:
         """Break all of a host's connections, or only those with `other`. Return how many were broken."""
-        found = 0
+        count = 0
         for pair in list(self.connections):
             ends = {pair[0].source, pair[0].target}
             if host in ends and (other is None or other in ends):
                 del self.connections[pair]
-                found += not pair[0].broken
+                count += not pair[0].broken
                 for pipe in pair:
                     pipe.close(broken=True)
-        return found
+        return count
 
     def power_off_host(self, host: str) -> None:
         """Simulate a host's power loss. Its connections stay open for their peers, but never carry another message.
@@ -332,8 +332,8 @@ class SimNetwork:
 
     def bind(self, life: DaemonIncarnation, address: str, credentials: Credentials | None) -> SimListener:
         """Listen on an address. Raise `DialError` if it is in use."""
-        found = self.listeners.get(address)
-        if found is not None and not found.life.revoked:
+        existing = self.listeners.get(address)
+        if existing is not None and not existing.life.revoked:
             raise DialError(f"cannot listen on {address}: address already in use; choose another with --listen")
         listener = self.listeners[address] = SimListener(
             life, address, credentials, *trio.open_memory_channel[Any](LISTEN_BACKLOG)
@@ -349,8 +349,8 @@ class SimNetwork:
 
     def find_listener(self, address: str) -> SimListener | None:
         """Return the listener at this address, or None if there is none."""
-        found = self.listeners.get(address)
-        return None if found is None or found.life.revoked else found
+        listener = self.listeners.get(address)
+        return None if listener is None or listener.life.revoked else listener
 
     async def dial_local(self, life: DaemonIncarnation, path: str) -> Transport:
         """Connect to a node's local socket, as an operator does."""
@@ -359,9 +359,9 @@ class SimNetwork:
         if listener is None:
             raise DialError(f"no daemon is listening on {path}")
         forth, back = self.connect(life, listener.life)
-        far = SimTransport(listener.life, LOCAL, "the local socket", back, forth)
+        server_end = SimTransport(listener.life, LOCAL, "the local socket", back, forth)
         try:
-            listener.queue.send_nowait(far)
+            listener.queue.send_nowait(server_end)
         except (trio.WouldBlock, trio.ClosedResourceError, trio.BrokenResourceError):
             raise DialError(f"no daemon is listening on {path}") from None
         return SimTransport(life, Peer(PeerRole.MANAGER), path, forth, back)

@@ -138,8 +138,8 @@ class SimPorts:
 
     def executors(self, file: NodeFile, state: StateDir) -> ExecutorRegistry:
         """Create new executors for this daemon incarnation."""
-        made = self._make_executors(self.machine)
-        return ExecutorRegistry({executor.kind: self._wrap_executor(executor) for executor in made}, {})
+        executors = self._make_executors(self.machine)
+        return ExecutorRegistry({executor.kind: self._wrap_executor(executor) for executor in executors}, {})
 
     def _wrap_executor(self, executor: Executor) -> Executor:
         if isinstance(executor, SharingExecutor):
@@ -210,12 +210,14 @@ class SimPorts:
         await trio.lowlevel.checkpoint()
         if not address.endswith(f":{MANAGER_PORT}"):  # a published port
             return NO_ANSWER_MESSAGE if address in self._network.closed else ""
-        listener, here = self._network.find_listener(address), self.machine.name
+        listener, source = self._network.find_listener(address), self.machine.name
         if listener is None:
             return "connection refused"
-        there = listener.life.host
+        target = listener.life.host
         return (
-            NO_ANSWER_MESSAGE if self._network.is_blocked(here, there) or self._network.is_blocked(there, here) else ""
+            NO_ANSWER_MESSAGE
+            if self._network.is_blocked(source, target) or self._network.is_blocked(target, source)
+            else ""
         )
 
     async def probe_packet_sizes(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:

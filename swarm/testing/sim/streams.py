@@ -121,9 +121,9 @@ class SimStreams:
         if listener is None or host in network.refusing:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         forth, back = network.connect(self._life, listener.life)
-        far = SimStream(listener.life, f"{source}:{network.allocate_port()}", back, forth)
+        server_end = SimStream(listener.life, f"{source}:{network.allocate_port()}", back, forth)
         try:
-            await listener.queue.send(far)
+            await listener.queue.send(server_end)
         except (trio.ClosedResourceError, trio.BrokenResourceError):
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)) from None
         return SimStream(self._life, address, forth, back)

@@ -55,23 +55,23 @@ class VirtualIpBalancer:
         async with self._lock:
             number, bridge = place.number, format_bridge_name(place.number)
             # Drop the cached state first. If this call fails or is canceled, the next one rebuilds the tables.
-            present = self._applied.pop(number, None)
+            applied = self._applied.pop(number, None)
             if not services:
-                if present is None and not await self._links.has_table("ip", bridge):
-                    present = _AppliedServices(place, {})
-                if present is None or present.services:
+                if applied is None and not await self._links.has_table("ip", bridge):
+                    applied = _AppliedServices(place, {})
+                if applied is None or applied.services:
                     await self._remove_tables(place)
             elif (
-                present is None or not present.services or not await self._apply_diff(place, present.services, services)
+                applied is None or not applied.services or not await self._apply_diff(place, applied.services, services)
             ):
                 await self._create_tables(place, services)
-            former = set() if present is None else _collect_task_addresses(present.services)
+            former = set() if applied is None else _collect_task_addresses(applied.services)
             if _collect_task_addresses(services) - former:
                 await self._enable_hairpin(number, await self._links.list_devices())
             self._applied[number] = _AppliedServices(place, services)
             self._update_flow_guard()
-            if gone := former - _collect_task_addresses(services):
-                await self._flush_udp_flows(gone)
+            if removed := former - _collect_task_addresses(services):
+                await self._flush_udp_flows(removed)
 
     async def repair(self) -> list[str]:
         """Restore missing rules, routes, and addresses. Return the names of the networks that were repaired.
@@ -79,25 +79,25 @@ class VirtualIpBalancer:
         The check runs one short-lived subprocess. It is skipped if no service has a virtual IP.
         """
         async with self._lock:
-            used = [present for present in self._applied.values() if present.services]
+            used = [applied for applied in self._applied.values() if applied.services]
             if not used:
                 return []
             self._update_flow_guard()
             devices, ranges = await self._links.list_devices(), await self._links.list_local_ranges()
             repaired: list[str] = []
-            for present in used:
-                bridge = devices.get(format_bridge_name(present.place.number))
+            for applied in used:
+                bridge = devices.get(format_bridge_name(applied.place.number))
                 if bridge is None:
                     continue
-                has_route = (present.place.virtual_range, bridge.name) in ranges
+                has_route = (applied.place.virtual_range, bridge.name) in ranges
                 if not (
                     has_route
-                    and _is_bridge_configured(bridge, present)
-                    and await self._has_expected_nft_elements(present)
+                    and _is_bridge_configured(bridge, applied)
+                    and await self._has_expected_nft_elements(applied)
                 ):
-                    await self._create_tables(present.place, present.services)
-                    repaired.append(present.place.name)
-                await self._enable_hairpin(present.place.number, devices)
+                    await self._create_tables(applied.place, applied.services)
+                    repaired.append(applied.place.name)
+                await self._enable_hairpin(applied.place.number, devices)
             return repaired
 
     async def _has_expected_nft_elements(self, applied: _AppliedServices) -> bool:
@@ -105,11 +105,11 @@ class VirtualIpBalancer:
         allowed, because another node on this host may have just added them.
         """
         elements = [len(build_vip_elements(applied.services, family)) for family in _list_nft_families(applied.place)]
-        made = zip(self._initial_sizes[applied.place.number], [0, *elements], strict=True)
+        baselines = zip(self._initial_sizes[applied.place.number], [0, *elements], strict=True)
         sizes = await self._links.get_table_sizes(_list_nft_tables(applied.place))
         return not any(
             size.is_smaller_than(evolve(before, elements=count))
-            for size, (before, count) in zip(sizes, made, strict=True)
+            for size, (before, count) in zip(sizes, baselines, strict=True)
         )
 
     async def remove(self, number: int) -> None:
@@ -125,7 +125,7 @@ class VirtualIpBalancer:
         """Keep the flow guard active as long as any service has a virtual IP. The flow guard keeps established
         connections alive while the host's firewall is reloaded.
         """
-        is_used = any(present.services for present in self._applied.values())
+        is_used = any(applied.services for applied in self._applied.values())
         if is_used and self._links.is_own_namespace:
             with suppress(OSError):  # the routing mesh may already hold the guard; old kernels lack support
                 self._guard.open()
@@ -168,10 +168,10 @@ class VirtualIpBalancer:
         bridge = format_bridge_name(network.number)
         try:
             for family in NftFamily:
-                present, wanted = build_vip_elements(old, family), build_vip_elements(new, family)
+                current, desired = build_vip_elements(old, family), build_vip_elements(new, family)
                 if self._links.is_own_namespace:
-                    await change_elements(present, wanted, bridge, family)
-                elif commands := build_nft_transaction(present, wanted, bridge, family):
+                    await change_elements(current, desired, bridge, family)
+                elif commands := build_nft_transaction(current, desired, bridge, family):
                     await self._links.change_rules(commands)
             await self._links.add_ipv6_vips(bridge, _filter_ipv6_vips(new_services) - _filter_ipv6_vips(old_services))
         except LinkError:
@@ -188,7 +188,7 @@ class VirtualIpBalancer:
         itself, so its packets enter and leave through the same port.
         """
         bridge, tunnels = format_bridge_name(network_number), get_tunnel_names(network_number)
-        ports = [it.name for it in devices.values() if it.bridge == bridge and not it.is_hairpin]
+        ports = [device.name for device in devices.values() if device.bridge == bridge and not device.is_hairpin]
         ports = [port for port in ports if port not in tunnels]
         if ports:
             await self._links.allow_hairpin(ports)

@@ -112,11 +112,11 @@ def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeI
             f"not belong to the cluster; remove it with `docker network rm {found['Name']}`"
         )
     labels = found["Labels"]
-    ranges = {each.get("Subnet"): each.get("IPRange") for each in found["IPAM"]["Config"] or ()}
-    wanted = {place.subnet: place.range} | ({place.subnet_ipv6: place.range_ipv6} if place.subnet_ipv6 else {})
-    present = labels.get(LABEL_NETWORK_NAME), ranges.keys(), bool(found.get("Internal"))
-    is_same = present == (place.name, wanted.keys(), place.is_internal)
-    if is_same and ranges == wanted:
+    ranges = {pool.get("Subnet"): pool.get("IPRange") for pool in found["IPAM"]["Config"] or ()}
+    desired = {place.subnet: place.range} | ({place.subnet_ipv6: place.range_ipv6} if place.subnet_ipv6 else {})
+    actual = labels.get(LABEL_NETWORK_NAME), ranges.keys(), bool(found.get("Internal"))
+    is_same = actual == (place.name, desired.keys(), place.is_internal)
+    if is_same and ranges == desired:
         return NetworkMatch.GOOD
     if not found["Containers"]:
         return NetworkMatch.OTHER_RANGE if is_same else NetworkMatch.WRONG
@@ -125,7 +125,8 @@ def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeI
         return NetworkMatch.GOOD
     raise TemporaryError(
         f"network {place.name} is waiting for containers of a previous network to disconnect from the Docker "
-        f"network {found['Name']}: " + ", ".join(sorted(each["Name"] for each in found["Containers"].values()))
+        f"network {found['Name']}: "
+        + ", ".join(sorted(container["Name"] for container in found["Containers"].values()))
     )
 
 
@@ -183,9 +184,9 @@ def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collectio
 
 def build_probe_rules() -> str:
     """Return the nftables commands for a dummy network, used to test whether the host supports the rules."""
-    place = NodeNetwork("trial", 1, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1", subnet_ipv6="fd00::/64")
-    rules = build_vip_rules("swarm-try", place.virtual_range, get_tunnel_names(place.number), "fd00::/112")
-    return build_inet_table("swarm-try", build_guard_rules(place, ["192.0.2.1"])) + rules
+    network = NodeNetwork("trial", 1, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1", subnet_ipv6="fd00::/64")
+    rules = build_vip_rules("swarm-try", network.virtual_range, get_tunnel_names(network.number), "fd00::/112")
+    return build_inet_table("swarm-try", build_guard_rules(network, ["192.0.2.1"])) + rules
 
 
 def get_guard_table(number: int) -> RuleTable:
@@ -217,11 +218,11 @@ def build_guard_rules(place: NodeNetwork, hosts: Collection[str]) -> str:
     bridge = format_bridge_name(number)
     family, kind = ("ip6", "ipv6_addr") if any(":" in host for host in hosts) else ("ip", "ipv4_addr")
     elements = f"elements = {{ {', '.join(sorted(hosts))} }}; " if hosts else ""
-    own = f"udp dport {port} @th,96,24 {number}"  # the 24-bit network identifier in the VXLAN header
+    vxlan_match = f"udp dport {port} @th,96,24 {number}"  # the 24-bit network identifier in the VXLAN header
     inside = f"{{ {', '.join(TUNNEL_DEVICES)} }}"
-    only_in = f"  iifname != {inside} {own} drop\n" if is_encrypted else ""
-    only_out = f"  oifname != {inside} {own} drop\n" if is_encrypted else ""
-    into_tunnel = f'meta iifkind "bridge" {own}'
+    only_in = f"  iifname != {inside} {vxlan_match} drop\n" if is_encrypted else ""
+    only_out = f"  oifname != {inside} {vxlan_match} drop\n" if is_encrypted else ""
+    into_tunnel = f'meta iifkind "bridge" {vxlan_match}'
     return f"""\
 set nodes {{ type {kind}; {elements}}}
 chain judge {{
@@ -308,14 +309,14 @@ def build_resolv_conf(places: Sequence[NodeNetwork], options: Sequence[str]) -> 
     The C library must not apply the search domains itself. It ignores empty answers, so the name of a service with no
     running tasks could resolve to an unrelated host in one of those domains.
     """
-    servers = [f"nameserver {place.gateway}" for place in places[:RESOLVERS_MAX]]
+    servers = [f"nameserver {network.gateway}" for network in places[:RESOLVERS_MAX]]
     return "\n".join([*servers, "search .", f"options {' '.join(['ndots:0', *options])}", ""])
 
 
 def find_reachable_address(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> str:
     """Return the address at which the host can reach an inspected container, preferring a network that is not internal."""
     networks = found["NetworkSettings"].get("Networks") or {}
-    internal = {format_bridge_name(place.number) for place in places if place.is_internal}
+    internal = {format_bridge_name(network.number) for network in places if network.is_internal}
     addresses = {name: str(network.get("IPAddress") or "") for name, network in networks.items()}
     return next(
         (addresses[name] for name in sorted(addresses, key=lambda name: (name in internal, name)) if addresses[name]),
@@ -326,12 +327,12 @@ def find_reachable_address(found: Mapping[str, Any], places: Iterable[NodeNetwor
 def list_container_addresses(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> tuple[TaskAddress, ...]:
     """Return the addresses of an inspected container on these networks. A container that has exited has none."""
     networks = found["NetworkSettings"].get("Networks") or {}
-    ours = [(place.name, networks.get(format_bridge_name(place.number)) or {}) for place in places]
+    endpoints = [(network.name, networks.get(format_bridge_name(network.number)) or {}) for network in places]
     return tuple(
         [
-            TaskAddress(name, own["IPAddress"], own.get("GlobalIPv6Address") or "")
-            for name, own in ours
-            if own.get("IPAddress")
+            TaskAddress(name, endpoint["IPAddress"], endpoint.get("GlobalIPv6Address") or "")
+            for name, endpoint in endpoints
+            if endpoint.get("IPAddress")
         ]
     )
 

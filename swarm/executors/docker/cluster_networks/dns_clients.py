@@ -55,31 +55,33 @@ class DnsClientCache:
         """Return the container that has this address on network `number`, or None if it is unknown. See
         `IdentifiesDnsClients`.
         """
-        known = self._get_cached_client(number, address)
-        if known is None:
+        entry = self._get_cached_client(number, address)
+        if entry is None:
             with trio.move_on_after(LOOKUP_TIMEOUT_S):
                 async with self._lookup_lock:
-                    known = self._get_cached_client(
+                    entry = self._get_cached_client(
                         number, address
                     )  # another caller may have filled the cache while we waited
-                    if known is None:
-                        known = await self._query_engine(number, address)
-                        self._cache[number, address] = known
-        return None if known is None else known.asker
+                    if entry is None:
+                        entry = await self._query_engine(number, address)
+                        self._cache[number, address] = entry
+        return None if entry is None else entry.asker
 
     def _get_cached_client(self, network_number: int, address: str) -> _CachedDnsClient | None:
-        known = self._cache.get((network_number, address))
-        return known if known is not None and trio.current_time() < known.until else None
+        entry = self._cache.get((network_number, address))
+        return entry if entry is not None and trio.current_time() < entry.until else None
 
     async def _query_engine(self, network_number: int, address: str) -> _CachedDnsClient:
         if len(self._cache) >= CACHE_ENTRIES_MAX:
             self._cache.clear()
         try:
             container = await self._find_container_by_address(network_number, address)
-            found = await self._engine.inspect("container", container)
+            container_info = await self._engine.inspect("container", container)
         except ExecutorError:
             return _CachedDnsClient(None, "", trio.current_time() + NEGATIVE_CACHE_TTL_S)
-        return _CachedDnsClient(parse_dns_client(found), container, trio.current_time() + DNS_CLIENT_CACHE_TTL_S)
+        return _CachedDnsClient(
+            parse_dns_client(container_info), container, trio.current_time() + DNS_CLIENT_CACHE_TTL_S
+        )
 
     async def process_on(self, number: int) -> tuple[int, str]:
         """Return the PID of a running container on network `number` and the network's gateway address. See
@@ -87,10 +89,10 @@ class DnsClientCache:
         """
         try:
             network = await self._engine.inspect("network", format_bridge_name(number))
-            gateway = next(each["Gateway"] for each in network["IPAM"]["Config"] if ":" not in each["Gateway"])
+            gateway = next(pool["Gateway"] for pool in network["IPAM"]["Config"] if ":" not in pool["Gateway"])
             for container in network["Containers"]:
-                found = await self._engine.inspect("container", container)
-                if pid := int(found["State"]["Pid"]):
+                container_info = await self._engine.inspect("container", container)
+                if pid := int(container_info["State"]["Pid"]):
                     return pid, gateway
         except ExecutorError:
             pass
@@ -98,7 +100,7 @@ class DnsClientCache:
 
     def forget_container(self, container: str) -> None:
         """Evict an exited container from the cache, since its addresses may be reassigned at any time."""
-        for key in [key for key, known in self._cache.items() if known.container == container]:
+        for key in [key for key, entry in self._cache.items() if entry.container == container]:
             del self._cache[key]
 
     async def _find_container_by_address(self, network_number: int, address: str) -> str:

@@ -32,9 +32,9 @@ class NetworkFirewallExceptions:
         """Allow the traffic of `places` and remove the rules of the networks in `gone`. Return an error message, or an
         empty string on success.
         """
-        own = build_accept_rule_pattern([*gone, *(place.number for place in places)])
+        pattern = build_accept_rule_pattern([*gone, *(network.number for network in places)])
         try:
-            await self._firewalls.admit(build_accept_rules(places), own)
+            await self._firewalls.admit(build_accept_rules(places), pattern)
         except LinkError as error:
             return str(error)
         return ""
@@ -47,17 +47,17 @@ def build_accept_rules(places: Iterable[NodeNetwork]) -> dict[NftFamily, list[Fi
     These rules are needed where the engine adds no rules of its own, such as for IPv6 on older engines. Without them,
     no rule would accept these packets.
     """
-    found: dict[NftFamily, list[FirewallOpening]] = {family: [] for family in NftFamily}
-    for place in places:
-        bridge = format_bridge_name(place.number)
+    rules: dict[NftFamily, list[FirewallOpening]] = {family: [] for family in NftFamily}
+    for network in places:
+        bridge = format_bridge_name(network.number)
         names = [FirewallOpening("INPUT", f"-i {bridge} -p {kind} -m {kind} --dport 53") for kind in ("udp", "tcp")]
         matches = [f"-i {bridge} {_MATCH_VALID}", f"-o {bridge} {_MATCH_ESTABLISHED}"]
-        if place.is_internal:
+        if network.is_internal:
             matches = [f"-i {bridge} -o {bridge} {_MATCH_VALID}"]
-        passing = [FirewallOpening("FORWARD", way) for way in matches]
-        found[NftFamily.IPV4] += [*names, *passing]
-        found[NftFamily.IPV6] += passing if place.subnet_ipv6 else []
-    return found
+        passing = [FirewallOpening("FORWARD", match) for match in matches]
+        rules[NftFamily.IPV4] += [*names, *passing]
+        rules[NftFamily.IPV6] += passing if network.subnet_ipv6 else []
+    return rules
 
 
 def build_accept_rule_pattern(numbers: Iterable[int]) -> str:

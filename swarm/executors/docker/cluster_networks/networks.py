@@ -117,8 +117,8 @@ class DockerNetworks:
 
     async def find_unsupported_reason(self) -> str:
         """Return the reason why this node cannot join cluster networks, or an empty string if it can."""
-        if why := self._links.describe_unavailability("ip", "bridge"):
-            return why
+        if reason := self._links.describe_unavailability("ip", "bridge"):
+            return reason
         if not self._engine.address.startswith("unix:"):
             return ENGINE_REMOTE_REASON
         try:
@@ -126,8 +126,10 @@ class DockerNetworks:
             await self._probe_host()
         except LinkError as error:
             return str(error)
-        found = await self._engine.poll("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
-        bridges = [(each.get("Options") or {}).get(BRIDGE_NAME_OPTION) or f"br-{each['Id'][:12]}" for each in found]
+        networks = await self._engine.poll("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
+        bridges = [
+            (network.get("Options") or {}).get(BRIDGE_NAME_OPTION) or f"br-{network['Id'][:12]}" for network in networks
+        ]
         is_elsewhere = self._is_engine_remote or (bridges and not any(bridge in devices for bridge in bridges))
         if is_elsewhere:
             version = await self._engine.poll("version", lambda api: api.version())
@@ -160,16 +162,16 @@ class DockerNetworks:
         """Remove the engine's network and the tunnel, unless another node on this host still has containers on it."""
         async with self._lock:
             former, _ = self._desired.pop(number, (None, None))
-            found = await self._find_engine_network(number)
-            if found is not None and is_cluster_network(found):
-                if found["Containers"]:
+            engine_network = await self._find_engine_network(number)
+            if engine_network is not None and is_cluster_network(engine_network):
+                if engine_network["Containers"]:
                     # The network is still in use, so give up only this node's gateway address.
                     if former is not None:
                         self._balancer.forget(number)
                         with _translate_link_errors():
                             await self._links.remove_address(format_bridge_name(number), former.gateway)
                     return
-                await self._remove_engine_network(found)
+                await self._remove_engine_network(engine_network)
             with _translate_link_errors():
                 await self._remove_tunnels(number, await self._links.list_devices())
             with suppress(LinkError):  # the rules do not exist if creating them failed
@@ -178,7 +180,7 @@ class DockerNetworks:
             await self._update_firewall_exceptions(number)
 
     async def _update_firewall_exceptions(self, *removed_numbers: int) -> str:
-        return await self._firewalls.admit([place for place, _ in self._desired.values()], *removed_numbers)
+        return await self._firewalls.admit([network for network, _ in self._desired.values()], *removed_numbers)
 
     async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
         """Route each of the network's virtual IPs to its tasks. See `LoadBalancing`."""
@@ -187,15 +189,15 @@ class DockerNetworks:
 
     async def connected(self) -> frozenset[int]:
         """Return the numbers of all cluster networks that exist in the engine."""
-        found = await self._engine.call(
+        networks = await self._engine.call(
             lambda api: api.networks(filters={"label": [LABEL_NETWORK_NUMBER]}), is_read=True
         )
-        return frozenset(int(each["Labels"][LABEL_NETWORK_NUMBER]) for each in found)
+        return frozenset(int(network["Labels"][LABEL_NETWORK_NUMBER]) for network in networks)
 
     async def prepare_for_container(self, places: Sequence[NodeNetwork], options: Sequence[str] = ()) -> None:
         """Repair the networks of a container that is about to be created or started, and write its resolv.conf."""
-        for place in places:
-            await self._repair_network(place)
+        for network in places:
+            await self._repair_network(network)
         if not places:
             return
         path, text = self.get_resolv_conf_path(places, options), build_resolv_conf(places, options).encode()
@@ -209,7 +211,9 @@ class DockerNetworks:
 
         Return an empty string if there are no networks, in which case the engine provides the file.
         """
-        words = [place.gateway for place in places[:RESOLVERS_MAX]] + [option.replace(":", ".") for option in options]
+        words = [network.gateway for network in places[:RESOLVERS_MAX]] + [
+            option.replace(":", ".") for option in options
+        ]
         return f"{self._directory}/resolv.conf-{'-'.join(words)}" if places else ""
 
     async def run_repair_loop(self) -> None:
@@ -219,15 +223,15 @@ class DockerNetworks:
             with trio.move_on_after(REPAIR_INTERVAL_S):
                 await self._wait_for_rule_removal()
             troubles = await self._repair_all_networks() if self._desired or self.guests.known else {}
-            for name, why in troubles.items():
-                if logged.get(name) != why:
-                    log.warning("cannot restore the devices or rules of network %s: %s", name, why)
+            for name, problem in troubles.items():
+                if logged.get(name) != problem:
+                    log.warning("cannot restore the devices or rules of network %s: %s", name, problem)
             logged = troubles
 
     async def _wait_for_rule_removal(self) -> None:
         """Wait until a network's rules may have been removed, for example by a reload of the host's firewall."""
-        with suppress(OSError), NftTableWatcher({format_bridge_name(number) for number in self._desired}) as news:
-            await news.wait_for_removal()
+        with suppress(OSError), NftTableWatcher({format_bridge_name(number) for number in self._desired}) as watcher:
+            await watcher.wait_for_removal()
             await trio.sleep(RULE_REMOVAL_DEBOUNCE_S)
             return
         # Notifications are unavailable, so rely on the caller's timeout.
@@ -256,23 +260,23 @@ class DockerNetworks:
             errors["(virtual IPs)"] = str(error)
         if problem := await self._update_firewall_exceptions():
             errors["(host firewall exceptions)"] = problem
-        places = [place for place, _ in self._desired.values()]
+        networks = [network for network, _ in self._desired.values()]
         try:
             devices = (
                 await self._links.list_devices()
             )  # list only once: there may be hundreds of networks and containers
         except LinkError as error:
-            return errors | dict.fromkeys([place.name for place in places], str(error))
-        await self.guests.refresh(places, devices)
-        for place in places:
+            return errors | dict.fromkeys([network.name for network in networks], str(error))
+        await self.guests.refresh(networks, devices)
+        for network in networks:
             try:
                 with _translate_link_errors():
-                    is_whole = await self._is_network_intact(place, devices)
+                    is_whole = await self._is_network_intact(network, devices)
                 if not is_whole:
-                    await self._repair_network(place)
-                    log.info("restored the missing devices or rules of network %s", place.name)
+                    await self._repair_network(network)
+                    log.info("restored the missing devices or rules of network %s", network.name)
             except ExecutorError as error:
-                errors[place.name] = str(error)
+                errors[network.name] = str(error)
         return errors
 
     async def _is_network_intact(self, network: NodeNetwork, devices: Mapping[str, NetworkDevice]) -> bool:
@@ -282,7 +286,7 @@ class DockerNetworks:
         if not is_bridge_connected_to_tunnel(devices, network):
             return False
         tunnel = next(name for name in get_tunnel_names(network.number) if name in devices)
-        flooded = {each.host for each in await self._links.list_fdb_entries(tunnel) if each.mac == ANY_MAC}
+        flooded = {entry.host for entry in await self._links.list_fdb_entries(tunnel) if entry.mac == ANY_MAC}
         (size,) = await self._links.get_table_sizes([get_guard_table(network.number)])
         return flooded >= self._remote_hosts[network.number] and not size.is_smaller_than(
             self._isolation_table_sizes.get(network.number, TableSize())
@@ -290,10 +294,12 @@ class DockerNetworks:
 
     async def _repair_network(self, network: NodeNetwork) -> None:
         async with self._lock:
-            wanted, peers = self._desired.get(network.number, (None, frozenset()))
-            if wanted is None or wanted.name != network.name:  # the number may have been reassigned to another network
+            desired, peers = self._desired.get(network.number, (None, frozenset()))
+            if (
+                desired is None or desired.name != network.name
+            ):  # the number may have been reassigned to another network
                 raise TemporaryError(f"network {network.name} is not connected on this node")
-            await self._bring_up_network(wanted, peers, is_new=False)
+            await self._bring_up_network(desired, peers, is_new=False)
 
     async def _bring_up_network(self, network: NodeNetwork, peers: frozenset[str], *, is_new: bool) -> None:
         """Create or repair the network, its tunnel, and its rules.
@@ -304,29 +310,31 @@ class DockerNetworks:
         """
         with _translate_link_errors():
             # before listing devices: another node may be creating both right now
-            found = await self._find_engine_network(network.number)
+            engine_network = await self._find_engine_network(network.number)
             devices = await self._links.list_devices()
-            own = frozenset(address for device in devices.values() for address in device.addresses)
-            hosts = select_remote_hosts(network, peers, own)
-            if found is not None:
-                fit = compare_network(found, network, self._node_id)
-                has_lost_bridge = format_bridge_name(network.number) not in devices and not found["Containers"]
+            local_addresses = frozenset(address for device in devices.values() for address in device.addresses)
+            hosts = select_remote_hosts(network, peers, local_addresses)
+            if engine_network is not None:
+                fit = compare_network(engine_network, network, self._node_id)
+                has_lost_bridge = format_bridge_name(network.number) not in devices and not engine_network["Containers"]
                 if fit is NetworkMatch.WRONG or (fit is NetworkMatch.OTHER_RANGE and is_new) or has_lost_bridge:
-                    await self._remove_engine_network(found)
-                    found = None
-            if found is None:
-                found = await self._create_engine_network(network, hosts, devices)
+                    await self._remove_engine_network(engine_network)
+                    engine_network = None
+            if engine_network is None:
+                engine_network = await self._create_engine_network(network, hosts, devices)
                 devices = await self._links.list_devices()
                 self._is_engine_remote = format_bridge_name(network.number) not in devices
-            source = choose_tunnel_source(network, hosts, own)
+            source = choose_tunnel_source(network, hosts, local_addresses)
             if (
                 source
                 and network.spare
                 and await self._links.get_route_source(min(hosts, default=EXTERNAL_PROBE_ADDRESS)) == source
             ):
                 source = ""  # let the kernel choose, since it picks a different source inside encrypted tunnels
-            other_sources = frozenset() if is_new else own
-            await self._attach_tunnel(network, hosts, devices, source, other_sources, int(found["Options"][OPTION_MTU]))
+            other_sources = frozenset() if is_new else local_addresses
+            await self._attach_tunnel(
+                network, hosts, devices, source, other_sources, int(engine_network["Options"][OPTION_MTU])
+            )
 
     async def _create_engine_network(
         self, network: NodeNetwork, hosts: frozenset[str], devices: dict[str, NetworkDevice]
@@ -335,9 +343,9 @@ class DockerNetworks:
         check_routes(network, routes + (await self._links.list_routes(is_ipv6=True) if network.subnet_ipv6 else []))
         egress_devices = {await self._links.get_route_device(host) for host in hosts or {EXTERNAL_PROBE_ADDRESS}}
         mtus = [
-            devices[way].mtu - (0 if way in TUNNEL_DEVICES else network.spare)
-            for way in egress_devices
-            if way in devices
+            devices[device_name].mtu - (0 if device_name in TUNNEL_DEVICES else network.spare)
+            for device_name in egress_devices
+            if device_name in devices
         ]
         mtu = min(mtus, default=DEFAULT_MTU - network.spare) - TUNNEL_HEADERS_BYTES
         if network.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN:
@@ -347,18 +355,23 @@ class DockerNetworks:
         try:
             await self._engine.call(lambda api: api.create_network(**config), failing_is_final=True)
         except EngineRefused as error:
-            found = await self._find_engine_network(network.number)
-            if found is not None and compare_network(found, network, self._node_id) is not NetworkMatch.WRONG:
-                return found  # another node that shares the engine won the race
+            engine_network = await self._find_engine_network(network.number)
+            if (
+                engine_network is not None
+                and compare_network(engine_network, network, self._node_id) is not NetworkMatch.WRONG
+            ):
+                return engine_network  # another node that shares the engine won the race
             text = f"cannot create network {network.name} ({network.subnet}): {error}"
             is_transient = (
-                error.is_conflict or found is not None or f"({format_bridge_name(network.number)})" in str(error)
+                error.is_conflict
+                or engine_network is not None
+                or f"({format_bridge_name(network.number)})" in str(error)
             )
             raise (TemporaryError if is_transient else ExecutorError)(text) from None
-        found = await self._find_engine_network(network.number)
-        if found is None:
+        engine_network = await self._find_engine_network(network.number)
+        if engine_network is None:
             raise TemporaryError(f"network {network.name} was removed outside of swarm")
-        return found
+        return engine_network
 
     async def _attach_tunnel(
         self,

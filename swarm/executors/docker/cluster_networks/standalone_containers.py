@@ -39,7 +39,7 @@ class StandaloneContainerTracker:
 
     async def refresh(self, places: Collection[NodeNetwork], devices: Mapping[str, NetworkDevice]) -> None:
         """Query the engine for standalone containers if the bridge ports of these networks have changed."""
-        bridges = {format_bridge_name(place.number): place.name for place in places}
+        bridges = {format_bridge_name(network.number): network.name for network in places}
         ports = frozenset(
             [
                 (device.bridge, device.name)
@@ -52,12 +52,12 @@ class StandaloneContainerTracker:
         # The engine attaches a container before it lists it, so query twice after each change.
         self._is_listing_current, self._ports = ports == self._ports, ports
         try:
-            found = await self._list_containers(bridges) if ports else []
+            containers = await self._list_containers(bridges) if ports else []
         except ExecutorError:
             self._ports = None  # forces the next call to retry
             return
-        if (known := tuple(_truncate_to_limits(found))) != self.known:
-            self.known = known
+        if (reported := tuple(_truncate_to_limits(containers))) != self.known:
+            self.known = reported
             self.changed()
 
     async def _list_containers(self, bridges: Mapping[str, str]) -> list[StandaloneContainer]:
@@ -65,11 +65,11 @@ class StandaloneContainerTracker:
         listed: list[dict[str, Any]] = await self._engine.call(
             lambda api: api.containers(filters=filters), is_read=True
         )
-        guests = [one["Id"] for one in listed if LABEL_TASK_ID not in (one.get("Labels") or {})]
-        found: list[StandaloneContainer] = []
+        guests = [container["Id"] for container in listed if LABEL_TASK_ID not in (container.get("Labels") or {})]
+        containers: list[StandaloneContainer] = []
         for id in guests[:STANDALONE_CONTAINERS_MAX]:
-            found += _parse_attachments(await self._engine.inspect("container", id), bridges)
-        return found
+            containers += _parse_attachments(await self._engine.inspect("container", id), bridges)
+        return containers
 
 
 def _truncate_to_limits(containers: Iterable[StandaloneContainer]) -> Iterator[StandaloneContainer]:

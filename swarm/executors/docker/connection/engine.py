@@ -140,9 +140,9 @@ class Engine:
         with self._client_lock:
             # Another thread may have replaced `last` while this one waited for the lock.
             if self._client is None or self._client is stale_client:
-                why = probe_socket_address(self.address)
-                if why:
-                    raise self._make_unreachable_error(why)
+                reason = probe_socket_address(self.address)
+                if reason:
+                    raise self._make_unreachable_error(reason)
                 with self.translate_errors():
                     from swarm.executors.docker.connection.client import connect
 
@@ -162,12 +162,12 @@ class Engine:
         def read(api: APIClient) -> Result:
             if what not in self._late_poll_results:
                 self._late_poll_results[what] = function(api)
-            found: Result = self._late_poll_results[what]
-            return found
+            result: Result = self._late_poll_results[what]
+            return result
 
-        found = await self._run_in_thread(read, self._poll_limiter, is_read=True)
+        result = await self._run_in_thread(read, self._poll_limiter, is_read=True)
         self._late_poll_results.pop(what, None)
-        return found
+        return result
 
     look = poll  # the released name
 
@@ -194,8 +194,8 @@ class Engine:
 
     async def inspect(self, kind: EngineObjectKind, name: str) -> dict[str, Any]:
         """Inspect an engine object by name or ID. Raises the same errors as `call`."""
-        found: dict[str, Any] = await self.call(methodcaller(f"inspect_{kind}", name), is_read=True)
-        return found
+        info: dict[str, Any] = await self.call(methodcaller(f"inspect_{kind}", name), is_read=True)
+        return info
 
     async def find(self, kind: EngineObjectKind, name: str) -> dict[str, Any] | None:
         """Inspect an engine object by name or ID, or return None if it does not exist."""
