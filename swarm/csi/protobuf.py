@@ -31,8 +31,8 @@ def encode(schema: MessageSchema, values: Mapping[str, Any]) -> bytes:
             # On the wire, a map is a repeated message with a key and a value.
             value, kind = [{"key": key, "value": text} for key, text in value.items()], [STRING_MAP_SCHEMA]
         if isinstance(kind, list):
-            for one in value:
-                out += _encode_field(number, kind[0], one)
+            for item in value:
+                out += _encode_field(number, kind[0], item)
         elif value or isinstance(kind, Mapping):
             out += _encode_field(number, kind, value)
     return bytes(out)
@@ -40,26 +40,26 @@ def encode(schema: MessageSchema, values: Mapping[str, Any]) -> bytes:
 
 def decode(schema: MessageSchema, data: bytes) -> dict[str, Any]:
     """Parse a message into its fields. Raises `ValueError` if the bytes are not a valid message of this type."""
-    found: dict[str, Any] = {
+    values: dict[str, Any] = {
         name: _make_zero_value(kind) for name, (_, kind) in schema.items() if not _is_message_type(kind)
     }
     names = {number: name for name, (number, _) in schema.items()}
-    at = 0
-    while at < len(data):
-        key, at = _read_varint(data, at)
-        value, at = _read_value(data, at, key & 7)
+    offset = 0
+    while offset < len(data):
+        key, offset = _read_varint(data, offset)
+        value, offset = _read_value(data, offset, key & 7)
         name = names.get(key >> 3)
         if name is None:
             continue
         kind = schema[name][1]
         if kind is STRING_MAP_SCHEMA:
             item = _decode_field(name, STRING_MAP_SCHEMA, value)
-            found[name][item["key"]] = item["value"]
+            values[name][item["key"]] = item["value"]
         elif isinstance(kind, list):
-            found[name].append(_decode_field(name, kind[0], value))
+            values[name].append(_decode_field(name, kind[0], value))
         else:
-            found[name] = _decode_field(name, kind, value)
-    return found
+            values[name] = _decode_field(name, kind, value)
+    return values
 
 
 def _is_message_type(field_type: Any) -> bool:

@@ -56,7 +56,7 @@ async def run_probe(probe: Probe, timeout_s: float) -> ProbeResult:
     """Run the command and return its result. Raises `OSError` if it cannot be started. On cancellation, its process
     group is killed.
     """
-    ours, theirs = os.pipe()
+    read_fd, write_fd = os.pipe()
     captured = bytearray()
     is_read = trio.Event()
     code: int | None = None
@@ -71,16 +71,16 @@ async def run_probe(probe: Probe, timeout_s: float) -> ProbeResult:
                 await trio.sleep(THROTTLE_DELAY_S)
         is_read.set()
 
-    async with trio.lowlevel.FdStream(ours) as output, trio.open_nursery() as nursery:
+    async with trio.lowlevel.FdStream(read_fd) as output, trio.open_nursery() as nursery:
         nursery.start_soon(read_output)
         try:
             with trio.move_on_after(timeout_s):
-                code = (await _run_command(probe, theirs)).returncode
+                code = (await _run_command(probe, write_fd)).returncode
         except OSError as error:
             # Re-raised after the nursery exits, so that it is not wrapped in an exception group.
             problem = error
         finally:
-            os.close(theirs)
+            os.close(write_fd)
         with trio.move_on_after(OUTPUT_DRAIN_S):
             await is_read.wait()
         nursery.cancel_scope.cancel()

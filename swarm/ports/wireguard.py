@@ -153,8 +153,8 @@ class WireGuard:
         """Return the reason why this node cannot encrypt its traffic, or "" if it can. The first node on a host that
         calls this method becomes the owner of the host's tunnels.
         """
-        if why := self._links.describe_unavailability("ip", "wg", "nft"):
-            return why
+        if reason := self._links.describe_unavailability("ip", "wg", "nft"):
+            return reason
         if not self._netns_prefix and host_uses_subnet(MESH_SUBNET, "swarm-"):
             return f"this host already uses addresses in {MESH_SUBNET}, the WireGuard tunnels' subnet"
         if not self._try_claim_tunnels():
@@ -229,7 +229,9 @@ class WireGuard:
         set_key = ("private-key", "/dev/stdin", "listen-port", str(get_tunnel_port(key.generation)))
         await self._run_tool("wg", "set", device, *set_key, stdin=key.private)
         route_devices = {await self._links.get_route_device(host) for host in hosts}
-        mtu = min([devices[way].mtu for way in route_devices if way in devices], default=1500) - TUNNEL_OVERHEAD_BYTES
+        mtu = (
+            min([devices[name].mtu for name in route_devices if name in devices], default=1500) - TUNNEL_OVERHEAD_BYTES
+        )
         address, address_6 = get_tunnel_addresses_for_generation(node_number, key.generation)
         await self._run_tool(
             "ip", "-batch", "-", stdin=f"{_build_address_command(address, device)}link set {device} mtu {mtu} up\n"
@@ -261,16 +263,17 @@ class WireGuard:
         IPv6 failures are ignored, because no other node can reach this host over IPv6 if the host does not support it.
         """
         for is_6, parts in ((False, _TUNNEL_SUBNETS), (True, (TUNNEL_SUBNET_IPV6,))):
-            some = [way for way in routes if (":" in way.to) is is_6]
+            some = [route for route in routes if (":" in route.to) is is_6]
             lines = [
                 f"route replace unreachable {part} metric {_LOWEST_PRIORITY_METRIC} proto {_ROUTE_PROTOCOL}\n"
                 for part in parts
             ]
             lines += dict.fromkeys(
-                _build_address_command(way.source, way.device) + f"link set {way.device} up\n" for way in some
+                _build_address_command(route.source, route.device) + f"link set {route.device} up\n" for route in some
             )
             lines += [
-                f"route replace {way.to} dev {way.device} src {way.source} proto {_ROUTE_PROTOCOL}\n" for way in some
+                f"route replace {route.to} dev {route.device} src {route.source} proto {_ROUTE_PROTOCOL}\n"
+                for route in some
             ]
             await self._run_tool("ip", "-force", "-batch", "-", stdin="".join(lines), may_fail=is_6)
 
@@ -310,42 +313,42 @@ class WireGuard:
 
     async def _serve_echo_socket(self, family: int, address: str) -> None:
         try:
-            taken = trio.socket.from_stdlib_socket(self._open_socket(family, 0))
+            echo_socket = trio.socket.from_stdlib_socket(self._open_socket(family, 0))
         except OSError as error:
             raise LinkError(f"cannot open a socket: {error.strerror}") from None
-        with taken:
+        with echo_socket:
             try:
                 if family == socket.AF_INET6:
-                    taken.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                await taken.bind((address, TUNNEL_PROBE_PORT))
+                    echo_socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                await echo_socket.bind((address, TUNNEL_PROBE_PORT))
             except OSError as error:
                 raise LinkError(f"cannot bind UDP port {TUNNEL_PROBE_PORT}: {error.strerror}") from None
             while True:
                 with suppress(OSError):  # the sender may be gone
-                    data, sender = await taken.recvfrom(len(_ECHO_PAYLOAD))
-                    await taken.sendto(data, sender)
+                    data, sender = await echo_socket.recvfrom(len(_ECHO_PAYLOAD))
+                    await echo_socket.sendto(data, sender)
 
     async def probe(self, addresses: Collection[str]) -> frozenset[str]:
         """Send a datagram to each address, and return the addresses that reply."""
         by_4 = frozenset(address for address in addresses if ":" not in address)
-        found = [
+        results = [
             await self._probe_family(family, some)
             for family, some in ((socket.AF_INET, by_4), (socket.AF_INET6, frozenset(addresses) - by_4))
             if some
         ]
-        return frozenset().union(*found)
+        return frozenset().union(*results)
 
     async def _probe_family(self, family: int, addresses: frozenset[str]) -> frozenset[str]:
-        found: set[str] = set()
+        responders: set[str] = set()
         with suppress(OSError), trio.socket.from_stdlib_socket(self._open_socket(family, 0)) as out:
             for address in addresses:
                 with suppress(OSError):
                     await out.sendto(_ECHO_PAYLOAD, (address, TUNNEL_PROBE_PORT))
             with trio.move_on_after(ECHO_TIMEOUT_S):
-                while not addresses <= found:
+                while not addresses <= responders:
                     _, sender = await out.recvfrom(len(_ECHO_PAYLOAD))
-                    found.add(sender[0])
-        return addresses & found
+                    responders.add(sender[0])
+        return addresses & responders
 
     async def close(self, device: str) -> None:
         """Remove a device. Its `wireguard-go` process, if any, exits with it."""
@@ -401,14 +404,14 @@ chain forwarded {{
 
 def parse_wg_dump(text: str) -> WireGuardDevices:
     """Parse our devices from the output of `wg show all dump`. The private keys in that output are discarded."""
-    found: dict[str, tuple[str, dict[str, WireGuardPeer]]] = {}
+    devices: dict[str, tuple[str, dict[str, WireGuardPeer]]] = {}
     for words in map(str.split, text.splitlines()):
         if not words or words[0] not in TUNNEL_DEVICES:
             continue
         if len(words) == 5:  # a device line: private key, public key, port, fwmark
-            found[words[0]] = (words[2], {})
+            devices[words[0]] = (words[2], {})
             continue
         name, public, _preshared, endpoint, allowed, handshake_at, received = words[:7]
-        addresses = frozenset(each.partition("/")[0] for each in allowed.split(","))
-        found[name][1][public] = WireGuardPeer(endpoint, addresses, float(handshake_at), int(received))
-    return {name: WireGuardDevice(public, peers) for name, (public, peers) in found.items()}
+        addresses = frozenset(cidr.partition("/")[0] for cidr in allowed.split(","))
+        devices[name][1][public] = WireGuardPeer(endpoint, addresses, float(handshake_at), int(received))
+    return {name: WireGuardDevice(public, peers) for name, (public, peers) in devices.items()}

@@ -137,12 +137,12 @@ class TransferProcess:
         """Start the transfer process and wait for it to exit. Return True if it exited because it was idle, and False
         if it died unexpectedly.
         """
-        ours, theirs = socket.socketpair()
-        with theirs:
+        parent_socket, child_socket = socket.socketpair()
+        with child_socket:
             command = (sys.executable, "-m", TRANSFER_PROCESS_MODULE, self._engine_socket, str(self._directory))
-            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CHANNEL_FD: theirs.fileno()}))
-        socket.send_fds(ours, [b"\n"], [listener.socket.fileno() for listener in listeners])
-        async with trio.SocketStream(trio.socket.from_stdlib_socket(ours)) as stream:
+            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CHANNEL_FD: child_socket.fileno()}))
+        socket.send_fds(parent_socket, [b"\n"], [listener.socket.fileno() for listener in listeners])
+        async with trio.SocketStream(trio.socket.from_stdlib_socket(parent_socket)) as stream:
             # The spawned process forks and exits at once, and its child does the work.
             parent = processes.stat(pid)
             if parent is not None:

@@ -167,8 +167,12 @@ class LocalEngine:
         """
         query = urlencode({"filters": json.dumps({"volume": [name]})})
         containers = await self._call_engine("GET", f"/containers/json?{query}")
-        others = [one for one in containers if (one.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services]
-        return [str(one["Names"][0]).lstrip("/") for one in others]
+        others = [
+            container
+            for container in containers
+            if (container.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services
+        ]
+        return [str(container["Names"][0]).lstrip("/") for container in others]
 
     # --- containers ------------------------------------------------------------------------------------------------
     async def inspect_container(self, container: str) -> dict[str, Any] | None:

@@ -34,7 +34,7 @@ def get_ipv4_interface(device: str) -> IPv4Interface | None:
     """Return a device's first IPv4 address and its network, or None if it has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            address, mask = (_ioctl_address(probe, what, device) for what in (_ADDRESS, _MASK))
+            address, mask = (_ioctl_address(probe, request_code, device) for request_code in (_ADDRESS, _MASK))
         except OSError:
             return None
     return IPv4Interface(f"{address}/{mask}")
@@ -49,20 +49,20 @@ async def probe_gateways(network_number: int, nodes: Collection[NodeNumber]) -> 
     this process cannot send ARP requests.
     """
     device = format_bridge_name(network_number)
-    own = get_ipv4_interface(device)
-    if own is None:
+    interface = get_ipv4_interface(device)
+    if interface is None:
         return None
-    network = Network("", network_number, str(own.network))
-    places = {node: compute_node_network(network, node) for node in nodes}
-    gateways = {place.gateway: node for node, place in places.items() if place is not None}
-    found = await probe_addresses(device, gateways)
-    return None if found is None else frozenset(gateways[address] for address in found)
+    network = Network("", network_number, str(interface.network))
+    node_networks = {node: compute_node_network(network, node) for node in nodes}
+    gateways = {node_network.gateway: node for node, node_network in node_networks.items() if node_network is not None}
+    responders = await probe_addresses(device, gateways)
+    return None if responders is None else frozenset(gateways[address] for address in responders)
 
 
 async def probe_addresses(device: str, addresses: Collection[str]) -> frozenset[str] | None:
     """Return the addresses that reply to ARP on this device, or None if this process cannot send ARP requests."""
-    own, found = get_ipv4_interface(device), set[str]()
-    if own is None:
+    interface, responders = get_ipv4_interface(device), set[str]()
+    if interface is None:
         return None
     try:
         out = trio.socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_ARP))
@@ -72,13 +72,13 @@ async def probe_addresses(device: str, addresses: Collection[str]) -> frozenset[
         await out.bind((device, _ETH_P_ARP))
         mac = out.getsockname()[4]
         for _ in range(PROBE_ATTEMPTS):
-            for address in set(addresses) - found:
-                sender, wanted = own.ip.packed, socket.inet_aton(address)
-                packet = _ARP_PACKET.pack(_ETHERNET, _IPV4, 6, 4, _REQUEST, mac, sender, _NOBODY, wanted)
+            for address in set(addresses) - responders:
+                sender, target = interface.ip.packed, socket.inet_aton(address)
+                packet = _ARP_PACKET.pack(_ETHERNET, _IPV4, 6, 4, _REQUEST, mac, sender, _NOBODY, target)
                 await out.sendto(packet, (device, _ETH_P_ARP, 0, 0, _EVERYONE))
             with trio.move_on_after(ARP_REPLY_TIMEOUT_S / PROBE_ATTEMPTS):
-                while not found.issuperset(addresses):
+                while not responders.issuperset(addresses):
                     answer = await out.recv(_ARP_PACKET.size)
                     if len(answer) == _ARP_PACKET.size and _ARP_PACKET.unpack(answer)[4] == _ANSWER:
-                        found.add(socket.inet_ntoa(answer[14:18]))
-    return frozenset(found.intersection(addresses))
+                        responders.add(socket.inet_ntoa(answer[14:18]))
+    return frozenset(responders.intersection(addresses))

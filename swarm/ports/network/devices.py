@@ -80,8 +80,8 @@ def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
         index, flags, _ = _LINK_HEAD.unpack_from(message.body)
         links[index] = flags, parse_attributes(message.body[_LINK_HEAD.size :])
     names = {index: _parse_text(fields[_NAME]) for index, (_, fields) in links.items()}
-    found = [_parse_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
-    return {device.name: device for device in found}
+    devices = [_parse_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
+    return {device.name: device for device in devices}
 
 
 def read_neighbors(netlink_socket: socket.socket, family: int, device: str) -> frozenset[tuple[str, str]]:
@@ -95,19 +95,19 @@ def read_neighbors(netlink_socket: socket.socket, family: int, device: str) -> f
         return frozenset()
     is_bridge = family == socket.AF_BRIDGE  # for AF_BRIDGE, the kernel can filter by device
     head = _LINK_HEAD.pack(index, 0, 0) if is_bridge else bytes(_NEIGHBOR_HEADER.size)
-    found = []
+    neighbors = []
     for message in netlink.send_request(netlink_socket, family, NetlinkMessage(_RTM_GETNEIGH, head), netlink.DUMP):
         if _NEIGHBOR_HEADER.unpack_from(message.body)[0] == index:
             fields = parse_attributes(message.body[_NEIGHBOR_HEADER.size :])
-            found.append((fields.get(_NEIGHBOUR_MAC, b"").hex(":"), _parse_address(fields.get(_NEIGHBOUR_ADDRESS))))
-    return frozenset(pair for pair in found if pair[1])
+            neighbors.append((fields.get(_NEIGHBOUR_MAC, b"").hex(":"), _parse_address(fields.get(_NEIGHBOUR_ADDRESS))))
+    return frozenset(pair for pair in neighbors if pair[1])
 
 
 def _get_device_index(netlink_socket: socket.socket, device: str) -> int:
     """Return the interface index of a device, or 0 if it does not exist."""
-    asked = NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size) + netlink.pack_string(_NAME, device))
+    request = NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size) + netlink.pack_string(_NAME, device))
     try:
-        (answer,) = netlink.send_request(netlink_socket, 0, asked, netlink.ACK)
+        (answer,) = netlink.send_request(netlink_socket, 0, request, netlink.ACK)
     except OSError as error:
         if error.errno == errno.ENODEV:
             return 0
@@ -120,7 +120,9 @@ def _parse_device(
 ) -> NetworkDevice:
     info = parse_attributes(fields.get(_INFO, b""))
     kind, port_of = _parse_text(info.get(_KIND, b"")), parse_attributes(info.get(_PORT_DATA, b""))
-    tunnel, bridge = [parse_attributes(info.get(_DATA, b"")) if kind == each else {} for each in (TUNNEL, BRIDGE)]
+    tunnel, bridge = [
+        parse_attributes(info.get(_DATA, b"")) if kind == device_kind else {} for device_kind in (TUNNEL, BRIDGE)
+    ]
     return NetworkDevice(
         _parse_text(fields[_NAME]),
         _parse_number(fields.get(_MTU)),

@@ -132,8 +132,8 @@ class SystemDnsNet:
         kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
         try:
             # AI_NUMERICHOST avoids a lookup, but still resolves the interface of a link-local address.
-            found = socket.getaddrinfo(server, self.port, type=kind, flags=socket.AI_NUMERICHOST)
-            family, _, _, _, address = found[0]
+            address_infos = socket.getaddrinfo(server, self.port, type=kind, flags=socket.AI_NUMERICHOST)
+            family, _, _, _, address = address_infos[0]
             with trio.socket.socket(family, kind) as connection:
                 await connection.connect(address)
                 if by_tcp:
@@ -182,13 +182,13 @@ async def _serve_client(
     """
     async with stream:
         with suppress(OSError, trio.BrokenResourceError, trio.WouldBlock), trio.move_on_after(TCP_CONNECTION_TIMEOUT_S):
-            asker = stream.socket.getpeername()[0]
-            if IPv4Address(asker) not in client_subnet:
+            client_address = stream.socket.getpeername()[0]
+            if IPv4Address(client_address) not in client_subnet:
                 return
             client_limiter.acquire_nowait()
             try:
                 while query := await _receive_message(stream):
-                    reply = await handler(DnsRequest(query, asker, by_tcp=True))
+                    reply = await handler(DnsRequest(query, client_address, by_tcp=True))
                     if reply is None:
                         return
                     await _send_message(stream, reply)

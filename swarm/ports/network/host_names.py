@@ -17,10 +17,10 @@ ResolveHost: TypeAlias = Callable[[str], Awaitable[str]]
 async def resolve_host(host: str) -> str:
     """Return the host's IP address, preferring IPv4, or "" if it cannot be resolved. An IP address is returned unchanged."""
     try:
-        found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        address_infos = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
         return ""
-    first = min(found, key=lambda each: each[0] is not socket.AF_INET, default=None)
+    first = min(address_infos, key=lambda info: info[0] is not socket.AF_INET, default=None)
     return "" if first is None else str(first[4][0])
 
 
@@ -28,10 +28,10 @@ async def get_fqdn() -> str:
     """Return this host's fully qualified domain name, or its plain name if the resolvers know no domain."""
     name = socket.gethostname()
     try:
-        found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+        address_infos = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
     except OSError:
         return name
-    return next((each[3] for each in found if each[3]), name)
+    return next((info[3] for info in address_infos if info[3]), name)
 
 
 class ThreadRetryingResolver(trio.abc.HostnameResolver):

@@ -119,11 +119,11 @@ class NetworkDevices:
         """
         process = get_listener_pid(address)
         try:
-            theirs = os.readlink(f"/proc/{process}/ns/net") if process > 1 else ""
+            listener_netns = os.readlink(f"/proc/{process}/ns/net") if process > 1 else ""
         except OSError:
             return False
-        ours = (await self._run_network_tool("readlink", "/proc/self/ns/net")).strip()
-        return theirs.encode() not in (b"", ours)
+        own_netns = (await self._run_network_tool("readlink", "/proc/self/ns/net")).strip()
+        return listener_netns.encode() not in (b"", own_netns)
 
     async def list_devices(self) -> dict[str, NetworkDevice]:
         return await self._query_kernel(read_devices)
@@ -159,7 +159,7 @@ class NetworkDevices:
 
     async def _get_route_field(self, host: str, field: str) -> str:
         with suppress(LinkError):
-            return await self._query_tool(lambda found: str(found[0].get(field, "")), "ip", "route", "get", host)
+            return await self._query_tool(lambda routes: str(routes[0].get(field, "")), "ip", "route", "get", host)
         return ""
 
     async def add_address(self, device: str, address: str) -> None:
@@ -176,8 +176,9 @@ class NetworkDevices:
 
         Detection would take two seconds, during which containers could not reach anything outside.
         """
-        own = f"{address}/{subnet.partition('/')[2]} dev {bridge}"
-        lines = f"addr del {own}\naddr add {own} nodad\n"  # `replace` would not stop a detection in progress
+        address_args = f"{address}/{subnet.partition('/')[2]} dev {bridge}"
+        # `replace` would not stop a detection in progress.
+        lines = f"addr del {address_args}\naddr add {address_args} nodad\n"
         await self._run_network_tool("ip", "-6", "-force", "-batch", "-", stdin=lines, may_fail=True)
 
     async def add_tunnel(self, name: str, vni: int, port: int, mtu: int, host: str, source: str = "") -> None:
@@ -188,8 +189,8 @@ class NetworkDevices:
         remote host.
         """
         towards = ("remote", host) if host else ()
-        own = ("local", source) if source else ()
-        more = ("id", str(vni), "dstport", str(port), *towards, *own)
+        local_args = ("local", source) if source else ()
+        more = ("id", str(vni), "dstport", str(port), *towards, *local_args)
         await self._run_network_tool("ip", "link", "add", name, "mtu", str(mtu), "type", "vxlan", *more)
 
     async def set_source(self, tunnel: NetworkDevice, vni: int, source: str, *, is_ipv6: bool) -> bool:
@@ -198,11 +199,11 @@ class NetworkDevices:
         Return False if the change had no effect: some versions of `ip` ignore it, and the tunnel must then be
         recreated.
         """
-        own = source or ("::" if is_ipv6 else "0.0.0.0")
-        change = ("link", "set", tunnel.name, "type", "vxlan", "id", str(vni), "local", own)
+        local_address = source or ("::" if is_ipv6 else "0.0.0.0")
+        change = ("link", "set", tunnel.name, "type", "vxlan", "id", str(vni), "local", local_address)
         await self._run_network_tool("ip", *change, may_fail=True)
-        present = (await self.list_devices()).get(tunnel.name)
-        return present is not None and present.source == source
+        device = (await self.list_devices()).get(tunnel.name)
+        return device is not None and device.source == source
 
     async def attach_to_bridge(self, device: str, bridge: str) -> None:
         """Attach a device to a bridge and bring it up."""
@@ -215,7 +216,7 @@ class NetworkDevices:
         """Return the size limit of the host's neighbor table, which all of its containers share."""
 
         def parse_limit(entries: Sequence[Mapping[str, Any]]) -> int:
-            return next((int(each["thresh3"]) for each in entries if "thresh3" in each), 0)
+            return next((int(entry["thresh3"]) for entry in entries if "thresh3" in entry), 0)
 
         return await self._query_tool(parse_limit, "ip", "ntable", "show", "name", "arp_cache")
 
@@ -244,7 +245,7 @@ class NetworkDevices:
         """Return the IPv4 ranges that this host treats as local, each with its device."""
 
         def parse_ranges(routes: Sequence[Mapping[str, Any]]) -> frozenset[tuple[str, str]]:
-            return frozenset((str(each["dst"]), str(each["dev"])) for each in routes)
+            return frozenset((str(route["dst"]), str(route["dev"])) for route in routes)
 
         return await self._query_tool(parse_ranges, "ip", "-4", "route", "show", "table", LOCAL_TABLE, "type", "local")
 
@@ -254,11 +255,11 @@ class NetworkDevices:
         Entries learned from other hosts are removed too, because the next node with the same number uses the same MAC
         addresses. New hosts are added first, so that no frame is lost when a node's address changes.
         """
-        known = await self.list_fdb_entries(tunnel)
-        if new := set(hosts) - {each.host for each in known if each.mac == ANY_MAC}:
+        entries = await self.list_fdb_entries(tunnel)
+        if new := set(hosts) - {entry.host for entry in entries if entry.mac == ANY_MAC}:
             await self.add_flood_hosts(tunnel, new)
-        if gone := [each for each in known if each.host not in hosts]:
-            await self.remove_fdb_entries(tunnel, sorted(gone, key=lambda each: each.mac != ANY_MAC))
+        if stale := [entry for entry in entries if entry.host not in hosts]:
+            await self.remove_fdb_entries(tunnel, sorted(stale, key=lambda entry: entry.mac != ANY_MAC))
 
     async def add_flood_hosts(self, tunnel: str, hosts: Iterable[str]) -> None:
         """Add hosts to which the tunnel floods frames for unknown destinations."""
@@ -267,7 +268,7 @@ class NetworkDevices:
 
     async def remove_fdb_entries(self, tunnel: str, entries: Iterable[FdbEntry]) -> None:
         """Remove entries from a tunnel's forwarding database, ignoring learned ones that have already expired."""
-        lines = [f"fdb del {each.mac} dev {tunnel} dst {each.host}\n" for each in entries]
+        lines = [f"fdb del {entry.mac} dev {tunnel} dst {entry.host}\n" for entry in entries]
         await self._run_network_tool("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
 
     async def check_support(self, rules: str, seconds_max: float) -> None:
@@ -381,9 +382,9 @@ def _build_filter_options(value: str, *, has_ipv6: bool) -> tuple[str, ...]:
 def describe_nft_error(output: str) -> str:
     """Describe the first error in `nft`'s output, together with the offending line."""
     lines = output.splitlines()
-    at = next((at for at, line in enumerate(lines) if "Error: " in line), 0)
-    _, _, problem = lines[at].rpartition("Error: ")
-    line = f" in `{lines[at + 1].strip()}`" if len(lines) > at + 1 else ""
+    error_index = next((index for index, line in enumerate(lines) if "Error: " in line), 0)
+    _, _, problem = lines[error_index].rpartition("Error: ")
+    line = f" in `{lines[error_index + 1].strip()}`" if len(lines) > error_index + 1 else ""
     return f"nftables rejected the rules ({_NFT_REQUIREMENTS_HINT}): {problem}{line}"
 
 
@@ -394,17 +395,17 @@ def parse_consulted_tables(rules: Iterable[Mapping[str, Any]]) -> frozenset[str]
     Rules that match only certain packets, such as those from one address, are ignored. Negated rules are included,
     because VPNs use them to exempt their own packets.
     """
-    found: set[str] = set()
+    tables: set[str] = set()
     for rule in sorted(rules, key=lambda rule: int(rule["priority"])):
         is_general = (
             rule.get("src") == "all" and rule.get("iif", "lo") == "lo" and not rule.keys() & _RULE_SELECTOR_FIELDS
         )
         if is_general or "not" in rule:
             table = str(rule.get("table", ""))
-            found.add(table)
+            tables.add(table)
             if table == MAIN_TABLE and "dst" not in rule:
                 break
-    return frozenset(found - {LOCAL_TABLE})
+    return frozenset(tables - {LOCAL_TABLE})
 
 
 def parse_routes(tables: Collection[str], routes: Iterable[Mapping[str, Any]]) -> list[IpRoute]:

@@ -73,21 +73,21 @@ def pack_u32(attribute_type: int, value: int) -> bytes:
 
 def parse_attributes(data: bytes) -> dict[int, bytes]:
     """Parse the attributes of a message body or nested attribute into a mapping by type."""
-    found = {}
+    attributes = {}
     while len(data) >= _ATTRIBUTE_HEADER.size:
         size, kind = _ATTRIBUTE_HEADER.unpack_from(data)
-        found[kind & _TYPE] = data[_ATTRIBUTE_HEADER.size : size]
+        attributes[kind & _TYPE] = data[_ATTRIBUTE_HEADER.size : size]
         data = data[max(_ATTRIBUTE_HEADER.size, size + 3 & ~3) :]
-    return found
+    return attributes
 
 
 def count_attributes(data: bytes) -> int:
     """Return the number of attributes in a nested list attribute."""
-    found = at = 0
-    while len(data) - at >= _ATTRIBUTE_HEADER.size:
-        at += max(_ATTRIBUTE_HEADER.size, _ATTRIBUTE_HEADER.unpack_from(data, at)[0] + 3 & ~3)
-        found += 1
-    return found
+    count = offset = 0
+    while len(data) - offset >= _ATTRIBUTE_HEADER.size:
+        offset += max(_ATTRIBUTE_HEADER.size, _ATTRIBUTE_HEADER.unpack_from(data, offset)[0] + 3 & ~3)
+        count += 1
+    return count
 
 
 def parse_messages(data: bytes) -> Iterator[NetlinkMessage]:
@@ -138,9 +138,11 @@ def change_rules(netlink_socket: socket.socket, family: int, requests: Sequence[
     parts.append(_pack_message(NetlinkMessage(_BATCH_END, b""), REQUEST, 0, TABLES))
     netlink_socket.send(b"".join(parts))
     # Wait for one acknowledgment per request.
-    left = len(requests)
-    while left > 0:
-        left -= sum(1 for message in parse_messages(netlink_socket.recv(_RECEIVE_BUFFER_BYTES)) if not message.kind)
+    pending_acks = len(requests)
+    while pending_acks > 0:
+        pending_acks -= sum(
+            1 for message in parse_messages(netlink_socket.recv(_RECEIVE_BUFFER_BYTES)) if not message.kind
+        )
 
 
 def has_table(name: str, family: int = socket.AF_INET) -> bool:

@@ -40,7 +40,7 @@ async def probe_tcp_port(host: str, port: int) -> str:
             async with await trio.open_tcp_stream(host, port):
                 return ""
         except OSError as error:
-            causes = [each for each in getattr(error.__cause__, "exceptions", ()) if isinstance(each, OSError)]
+            causes = [cause for cause in getattr(error.__cause__, "exceptions", ()) if isinstance(cause, OSError)]
             first = causes[0] if causes else error
             return os.strerror(first.errno).lower() if first.errno and first.errno > 0 else str(first)
     return NO_ANSWER_MESSAGE
@@ -56,16 +56,16 @@ async def probe_packet_sizes(addresses: Collection[str], sizes: Collection[int],
     """
     with suppress(PermissionError), trio.socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as out:
         out.setsockopt(socket.IPPROTO_IP, _MTU_DISCOVER, _WHOLE)
-        found = dict.fromkeys(addresses, 0)
+        reply_sizes = dict.fromkeys(addresses, 0)
         numbered = dict(enumerate(sorted(sizes)))
         for _ in range(PING_ATTEMPTS):
-            missing = [address for address, size in found.items() if size < max(sizes)]
+            missing = [address for address, size in reply_sizes.items() if size < max(sizes)]
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_receive_replies, out, echo_id, numbered, found, nursery.cancel_scope)
+                nursery.start_soon(_receive_replies, out, echo_id, numbered, reply_sizes, nursery.cancel_scope)
                 await _send_echo_requests(out, echo_id, numbered, missing)
                 await trio.sleep(REPLY_TIMEOUT_S / PING_ATTEMPTS)
                 nursery.cancel_scope.cancel()
-        return found
+        return reply_sizes
     return {}
 
 

@@ -41,20 +41,20 @@ class TableSize:
 def read_table_size(netlink_socket: socket.socket, table: RuleTable) -> TableSize:
     """Return a table's rule and element counts, which are 0 if it does not exist. `netlink_socket` is a netfilter socket."""
     family = _FAMILY_NUMBERS[table.family]
-    asked = NetlinkMessage(_GET_RULES, pack_string(_TABLE, table.name))
-    found = netlink.send_request(
-        netlink_socket, family, asked, netlink.DUMP
+    request = NetlinkMessage(_GET_RULES, pack_string(_TABLE, table.name))
+    messages = netlink.send_request(
+        netlink_socket, family, request, netlink.DUMP
     )  # older kernels ignore the filter and list all tables
-    rules = sum(parse_attributes(message.body).get(_TABLE) == table.name.encode() + b"\0" for message in found)
+    rules = sum(parse_attributes(message.body).get(_TABLE) == table.name.encode() + b"\0" for message in messages)
     return TableSize(
         rules, sum(_count_elements(netlink_socket, family, table.name, name) for name in table.maps) if rules else 0
     )
 
 
 def _count_elements(netlink_socket: socket.socket, family: int, table: str, name: str) -> int:
-    asked = NetlinkMessage(_GET_ELEMENTS, pack_string(_TABLE, table) + pack_string(_SET, name))
+    request = NetlinkMessage(_GET_ELEMENTS, pack_string(_TABLE, table) + pack_string(_SET, name))
     try:
-        answer = list(netlink.send_request(netlink_socket, family, asked, netlink.DUMP))
+        answer = list(netlink.send_request(netlink_socket, family, request, netlink.DUMP))
     except FileNotFoundError:
         return 0
     return sum(netlink.count_attributes(parse_attributes(message.body).get(_ELEMENTS, b"")) for message in answer)

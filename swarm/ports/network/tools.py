@@ -57,8 +57,8 @@ async def run_tool(
     command = [*netns_prefix, path, *arguments]
     done = await start_tool(command, stdin=stdin.encode(), capture_stdout=True, capture_stderr=True)
     if done.returncode and not may_fail:
-        said = (done.stderr or b"").decode("utf-8", "replace").strip()
-        raise LinkError(f"{tool} {' '.join(arguments)}: {said or f'exit code {done.returncode}'}")
+        stderr = (done.stderr or b"").decode("utf-8", "replace").strip()
+        raise LinkError(f"{tool} {' '.join(arguments)}: {stderr or f'exit code {done.returncode}'}")
     return bytes(done.stdout or b"")
 
 
@@ -69,7 +69,7 @@ async def query_tool(
     printed = await run_tool(tool, "-json", *arguments, netns_prefix=netns_prefix)
     with translate_parse_errors(f"the output of `{' '.join([tool, *arguments])}`"):
         return parse(
-            [each for each in json.loads(printed or b"[]") if each]
+            [entry for entry in json.loads(printed or b"[]") if entry]
         )  # some versions print {} for omitted parts
 
 

@@ -33,8 +33,8 @@ class MeshTopology:
         """The nodes that run on this host. One of these nodes serves the routing mesh for all of them, and reaches
         their tasks directly.
         """
-        own = self.hosts.get(self.me)
-        return frozenset([self.me, *(number for number, host in self.hosts.items() if host == own)])
+        own_host = self.hosts.get(self.me)
+        return frozenset([self.me, *(number for number, host in self.hosts.items() if host == own_host)])
 
     @property
     def may_share_host(self) -> bool:

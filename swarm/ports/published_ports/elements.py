@@ -118,7 +118,7 @@ def _send_rule_changes(requests: list[NetlinkMessage], family: NftFamily) -> Non
 def _build_element_requests(action: int, table: str, content: NftMapContent) -> Iterable[NetlinkMessage]:
     """Yield one netlink request for each map."""
     for name, elements in groupby(sorted(content.items()), lambda item: item[0][0]):
-        listed = [pack_nested(1, *_pack_element(*each)) for each in elements]
+        listed = [pack_nested(1, *_pack_element(*item)) for item in elements]
         yield NetlinkMessage(action, pack_string(1, table) + pack_string(2, name) + pack_nested(3, *listed))
 
 

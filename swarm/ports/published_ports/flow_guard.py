@@ -55,10 +55,10 @@ class FlowGuard:
 def _build_guard_table_requests() -> list[NetlinkMessage]:
     requests = [NetlinkMessage(_NEW_TABLE, pack_string(1, GUARD_TABLE) + pack_u32(2, _TABLE_OWNER_FLAG))]
     for name, (hook, priority) in _NAT_CHAINS.items():
-        place = pack_nested(4, pack_u32(1, hook), pack_u32(2, priority))
+        hook_attribute = pack_nested(4, pack_u32(1, hook), pack_u32(2, priority))
         requests.append(
             NetlinkMessage(
-                _NEW_CHAIN, pack_string(1, GUARD_TABLE) + pack_string(3, name) + place + pack_string(7, "nat")
+                _NEW_CHAIN, pack_string(1, GUARD_TABLE) + pack_string(3, name) + hook_attribute + pack_string(7, "nat")
             )
         )
     asks_for_state = pack_nested(1, pack_string(1, "ct"), pack_nested(2, pack_u32(1, _REGISTER), pack_u32(2, _STATE)))

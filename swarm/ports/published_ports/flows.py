@@ -34,28 +34,28 @@ def delete_conntrack_flows(targets: AbstractSet[FlowTarget]) -> int:
     This scans the whole conntrack table, which takes a second per million flows, so call it in a thread. If all targets
     are unreplied connections, the kernel filters out the other flows.
     """
-    gone = 0
+    deleted = 0
     for family in _SOURCE_ATTRIBUTE_BY_FAMILY:
         keys = {
             _build_target_key(family, target) for target in targets if _get_address_family(target.address) == family
         }
         if keys:
-            gone += _delete_matching_flows(family, keys)
-    return gone
+            deleted += _delete_matching_flows(family, keys)
+    return deleted
 
 
 def _delete_matching_flows(family: int, keys: AbstractSet[tuple[bytes, bytes]]) -> int:
-    wanted = _UNREPLIED_FILTER if all(port == _UNREPLIED_TCP for _, port in keys) else b""
+    dump_filter = _UNREPLIED_FILTER if all(port == _UNREPLIED_TCP for _, port in keys) else b""
     with netlink.open_socket() as link:
         # Finish the dump before deleting, since both use the same socket.
-        found = []
-        for message in netlink.send_request(link, family, NetlinkMessage(_GET, wanted), netlink.DUMP):
+        original_tuples = []
+        for message in netlink.send_request(link, family, NetlinkMessage(_GET, dump_filter), netlink.DUMP):
             flow = parse_attributes(message.body)
             is_answered = bool(int.from_bytes(flow[_STATUS], "big") & _SEEN_REPLY_FLAG)
             if not _build_flow_keys(family, flow[_REPLY], is_answered=is_answered).isdisjoint(keys):
-                found.append(flow[_ORIGINAL])
-        gone = 0
-        for original in found:
+                original_tuples.append(flow[_ORIGINAL])
+        deleted = 0
+        for original in original_tuples:
             try:
                 list(
                     netlink.send_request(
@@ -64,8 +64,8 @@ def _delete_matching_flows(family: int, keys: AbstractSet[tuple[bytes, bytes]]) 
                 )
             except FileNotFoundError:  # the flow has expired in the meantime
                 continue
-            gone += 1
-    return gone
+            deleted += 1
+    return deleted
 
 
 def _build_flow_keys(family: int, reply: bytes, *, is_answered: bool) -> set[tuple[bytes, bytes]]:

@@ -80,8 +80,8 @@ def build_settings_table(disabled_settings: Collection[str]) -> str:
     chains = "".join(
         f"chain {name} {rule % (_DROP_FOREIGN_RULE if name == 'forwarding' else '')}\n" for name in disabled_settings
     )
-    made = f"table ip {_SETTINGS_TABLE} {{\n{chains}}}\n" if disabled_settings else ""
-    return f"add table ip {_SETTINGS_TABLE}\ndelete table ip {_SETTINGS_TABLE}\n{made}"
+    definition = f"table ip {_SETTINGS_TABLE} {{\n{chains}}}\n" if disabled_settings else ""
+    return f"add table ip {_SETTINGS_TABLE}\ndelete table ip {_SETTINGS_TABLE}\n{definition}"
 
 
 def _is_sysctl_enabled(path: str) -> bool:

@@ -74,16 +74,16 @@ async def set_peers(topology: MeshTopology) -> None:
     """Install the routes to each peer's current address, and the routes for return traffic through each peer. Remove
     the routes of nodes that are no longer peers.
     """
-    present = await _list_rule_priorities()
+    priorities = await _list_rule_priorities()
     peers = _list_remote_nodes(topology)
-    lines = [] if RULE_PRIORITY_LAST in present else [f"rule add pref {RULE_PRIORITY_LAST} nop"]
-    if RULE_PRIORITY_FIRST not in present:  # lets all other packets skip the per-node rules
+    lines = [] if RULE_PRIORITY_LAST in priorities else [f"rule add pref {RULE_PRIORITY_LAST} nop"]
+    if RULE_PRIORITY_FIRST not in priorities:  # lets all other packets skip the per-node rules
         lines.append(f"rule add pref {RULE_PRIORITY_FIRST} fwmark 0/{MARK_KIND_MASK:#x} goto {RULE_PRIORITY_LAST}")
-    own, macs = get_mesh_address(topology.me, topology.me), _compute_macs(topology)
-    mine = macs.get(topology.me, get_mesh_mac(topology.me))
+    own_address, macs = get_mesh_address(topology.me, topology.me), _compute_macs(topology)
+    own_mac = macs.get(topology.me, get_mesh_mac(topology.me))
     device = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
-    if device is not None and device.mac != mine:  # changing the MAC also flushes all neighbor entries
-        lines.append(f"link set {MESH_DEVICE_NAME} address {mine}")
+    if device is not None and device.mac != own_mac:  # changing the MAC also flushes all neighbor entries
+        lines.append(f"link set {MESH_DEVICE_NAME} address {own_mac}")
     lines += [
         f"route replace local {get_mesh_range(number)} dev {MESH_DEVICE_NAME}"
         for number in topology.local_nodes
@@ -93,15 +93,15 @@ async def set_peers(topology: MeshTopology) -> None:
         gateway, mark = get_mesh_gateway(number), get_reply_mark(number)
         lines += [
             f"neigh replace {gateway} lladdr {macs[number]} dev {MESH_DEVICE_NAME} nud permanent",
-            f"route replace {get_mesh_range(number)} via {gateway} dev {MESH_DEVICE_NAME} onlink src {own}",
+            f"route replace {get_mesh_range(number)} via {gateway} dev {MESH_DEVICE_NAME} onlink src {own_address}",
             f"route replace default via {gateway} dev {MESH_DEVICE_NAME} onlink table {mark}",
         ]
-        if RULE_PRIORITY_FIRST + number not in present:
+        if RULE_PRIORITY_FIRST + number not in priorities:
             lines.append(f"rule add pref {RULE_PRIORITY_FIRST + number} fwmark {mark:#x} lookup {mark}")
-    gone = [
-        NodeNumber(pref - RULE_PRIORITY_FIRST) for pref in present if RULE_PRIORITY_FIRST < pref < RULE_PRIORITY_LAST
+    routed_nodes = [
+        NodeNumber(pref - RULE_PRIORITY_FIRST) for pref in priorities if RULE_PRIORITY_FIRST < pref < RULE_PRIORITY_LAST
     ]
-    for number in [number for number in gone if number not in peers]:
+    for number in [number for number in routed_nodes if number not in peers]:
         lines += [
             f"rule del pref {RULE_PRIORITY_FIRST + number}",
             f"route flush exact {get_mesh_range(number)} dev {MESH_DEVICE_NAME}",
@@ -138,12 +138,12 @@ async def are_routes_intact(topology: MeshTopology) -> bool:
         <= await _list_rule_priorities()
     ):
         return False
-    wanted = {(get_mesh_range(topology.me), "local")}
-    wanted |= {(get_mesh_range(number), "main") for number in peers}
-    wanted |= {("default", str(get_reply_mark(number))) for number in peers}
+    expected = {(get_mesh_range(topology.me), "local")}
+    expected |= {(get_mesh_range(number), "main") for number in peers}
+    expected |= {("default", str(get_reply_mark(number))) for number in peers}
 
     def check_routes(routes: Sequence[Mapping[str, Any]]) -> bool:
-        return wanted <= {(route["dst"], route.get("table", "main")) for route in routes}
+        return expected <= {(route["dst"], route.get("table", "main")) for route in routes}
 
     return await query_tool(check_routes, "ip", "-4", "route", "show", "table", "all", "dev", MESH_DEVICE_NAME)
 

@@ -59,20 +59,20 @@ class PortRelay:
     def update_ports(self, changes: Mapping[str, Sequence[str] | None]) -> dict[str, str]:
         """Start, update or stop serving these ports. Return the error for each port that cannot be served."""
         problems = {}
-        for place, targets in changes.items():
+        for port_key, targets in changes.items():
             if targets is None:
-                self._targets.pop(place, None)
-                if place in self._listeners:
-                    scope, bound = self._listeners.pop(place)
+                self._targets.pop(port_key, None)
+                if port_key in self._listeners:
+                    scope, bound = self._listeners.pop(port_key)
                     scope.cancel()
                     bound.close()  # close now: a client arriving after our reply would be accepted, then cut off
                 continue
-            self._targets[place] = [_parse_address(target) for target in targets]
-            if place not in self._listeners:
+            self._targets[port_key] = [_parse_address(target) for target in targets]
+            if port_key not in self._listeners:
                 try:
-                    self._listeners[place] = self._open_port(place)
+                    self._listeners[port_key] = self._open_port(port_key)
                 except OSError as error:
-                    problems[place] = os.strerror(error.errno or 0)
+                    problems[port_key] = os.strerror(error.errno or 0)
         return problems
 
     def close(self) -> None:

@@ -58,7 +58,7 @@ class RelayPlane:
         return {}
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
-        return {(PortProtocol(protocol), port): why for (protocol, port), why in self._unavailable_ports.items()}
+        return {(PortProtocol(protocol), port): reason for (protocol, port), reason in self._unavailable_ports.items()}
 
     async def is_listening(self, address: str, port: int) -> bool:
         """Return True without probing, since no task on this node serves published ports."""

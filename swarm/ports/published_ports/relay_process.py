@@ -49,15 +49,17 @@ class RelayProcess:
         changes: dict[ProtocolPort, Sequence[str] | None] = dict.fromkeys(
             self._destinations.keys() - destinations.keys()
         )
-        changes.update({place: to for place, to in destinations.items() if self._destinations.get(place) != to})
+        changes.update(
+            {port_key: to for port_key, to in destinations.items() if self._destinations.get(port_key) != to}
+        )
         if not changes:
             return {}
-        named = {f"{protocol} {port}": (protocol, port) for protocol, port in changes}
-        answer = await self._send_command({name: changes[place] for name, place in named.items()})
+        ports_by_name = {f"{protocol} {port}": (protocol, port) for protocol, port in changes}
+        answer = await self._send_command({name: changes[port_key] for name, port_key in ports_by_name.items()})
         if answer is None:
-            return dict.fromkeys(named.values(), "the port relay process has exited")
-        refused = {named[name]: why for name, why in answer.items()}
-        self._destinations = {place: to for place, to in destinations.items() if place not in refused}
+            return dict.fromkeys(ports_by_name.values(), "the port relay process has exited")
+        refused = {ports_by_name[name]: reason for name, reason in answer.items()}
+        self._destinations = {port_key: to for port_key, to in destinations.items() if port_key not in refused}
         return refused
 
     async def is_alive(self) -> bool:
@@ -79,11 +81,11 @@ class RelayProcess:
             await link.aclose()
 
     async def _start_relay_process(self) -> None:
-        ours, theirs = socket.socketpair()
-        with theirs:
+        parent_socket, child_socket = socket.socketpair()
+        with child_socket:
             command = (sys.executable, "-m", "swarm.ports.published_ports.relay", *self._options)
-            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CONTROL_FD: theirs.fileno()}))
-        self._control_socket = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CONTROL_FD: child_socket.fileno()}))
+        self._control_socket = trio.SocketStream(trio.socket.from_stdlib_socket(parent_socket))
         started = processes.stat(pid)
         if started is not None:  # it forks the relay and exits, so the daemon does not have to reap the relay
             await processes.wait_for_exit(started.id)

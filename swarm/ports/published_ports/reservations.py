@@ -47,11 +47,13 @@ class HostPortReservations:
         """Reserve exactly these ports. Return the error for each one that failed, usually because another program is
         using it.
         """
-        for place in self._sockets.keys() - ports | self._bound_with_reuse:
-            self._sockets.pop(place).close()
+        for protocol_port in self._sockets.keys() - ports | self._bound_with_reuse:
+            self._sockets.pop(protocol_port).close()
         self._bound_with_reuse.clear()
-        refused = {place: self._reserve_port(place) for place in sorted(ports - self._sockets.keys())}
-        return {place: why for place, why in refused.items() if why}
+        refused = {
+            protocol_port: self._reserve_port(protocol_port) for protocol_port in sorted(ports - self._sockets.keys())
+        }
+        return {protocol_port: reason for protocol_port, reason in refused.items() if reason}
 
     def _reserve_port(self, protocol_port: ProtocolPort) -> str:
         protocol, port = protocol_port
@@ -107,5 +109,8 @@ def _iter_dns_listeners(protocol: str) -> Iterator[str]:
             _, local, _, state = line.split()[:4]
             address, _, port = local.partition(":")
             if int(port, 16) == DNS_PORT and state == _LISTENING_STATES[protocol]:
-                words = [int(address[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(address), 8)]
+                words = [
+                    int(address[offset : offset + 8], 16).to_bytes(4, sys.byteorder)
+                    for offset in range(0, len(address), 8)
+                ]
                 yield str(ip_address(b"".join(words)))

@@ -118,8 +118,8 @@ class SystemDataPlane:
             await run_tool("nft", "-f", "-", stdin=build_mesh_rules() + build_nft_transaction({}, content))
             (self._size,) = await NetworkDevices().get_table_sizes([_MESH_RULE_TABLE])
             self._topology = topology
-            if gone := find_stale_flow_targets(topology.me, earlier, content, frozenset()):
-                await self.delete_flows(gone)
+            if stale_targets := find_stale_flow_targets(topology.me, earlier, content, frozenset()):
+                await self.delete_flows(stale_targets)
             self._ports = _list_port_keys(content)
             await self._open_firewalls()
             await self._relay_ipv6()
@@ -144,12 +144,12 @@ class SystemDataPlane:
                 self._acquire_host_lock()
         except MeshOwnedByOtherNode:
             return {}
-        places = {
+        port_keys = {
             (protocol.value, port): (protocol, port) for protocol, port in ports if protocol in _RESERVED_PROTOCOLS
         }
-        refused = self._reservations.reserve(places.keys())
-        self._reserved = frozenset(places.keys() - refused.keys())
-        self._refused = {places[place]: why for place, why in refused.items()}
+        refused = self._reservations.reserve(port_keys.keys())
+        self._reserved = frozenset(port_keys.keys() - refused.keys())
+        self._refused = {port_keys[protocol_port]: reason for protocol_port, reason in refused.items()}
         return self._refused
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
@@ -163,9 +163,11 @@ class SystemDataPlane:
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         if any(target.address == LOCAL_ADDRESSES for target in targets):
-            here = await _list_local_addresses()
+            local_addresses = await _list_local_addresses()
             exact = {target for target in targets if target.address != LOCAL_ADDRESSES}
-            targets = exact | {evolve(target, address=address) for target in targets - exact for address in here}
+            targets = exact | {
+                evolve(target, address=address) for target in targets - exact for address in local_addresses
+            }
         try:
             with translate_parse_errors("the kernel's list of conntrack flows"):
                 await threads.run_sync(delete_conntrack_flows, targets)
@@ -173,8 +175,8 @@ class SystemDataPlane:
             raise LinkError(f"cannot delete conntrack flows: {error.strerror}") from None
 
     async def wait_for_removal(self) -> None:
-        with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as news:
-            await news.wait_for_removal()
+        with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as watcher:
+            await watcher.wait_for_removal()
             return
         await trio.sleep_forever()  # `is_intact` will detect the removal
 
@@ -245,8 +247,8 @@ class SystemDataPlane:
         """Forward IPv6 clients to this node's own IPv4 ports, since tasks have only IPv4 addresses. An IPv6 port that
         another program already uses is skipped.
         """
-        places = self._reserved if has_ipv6() else frozenset[ProtocolPort]()
-        await self._relay.set_destinations({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in places})
+        ports = self._reserved if has_ipv6() else frozenset[ProtocolPort]()
+        await self._relay.set_destinations({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in ports})
 
     def _acquire_host_lock(self) -> None:
         if self._lock is None:
@@ -270,8 +272,8 @@ def _list_port_keys(content: NftMapContent) -> frozenset[str]:
 
 async def _list_local_addresses() -> frozenset[str]:
     """Return the IPv4 addresses on which this host serves published ports."""
-    found = [address for device in (await NetworkDevices().list_devices()).values() for address in device.addresses]
-    return frozenset(address for address in found if ":" not in address and ip_address(address) not in MESH_SUBNET)
+    addresses = [address for device in (await NetworkDevices().list_devices()).values() for address in device.addresses]
+    return frozenset(address for address in addresses if ":" not in address and ip_address(address) not in MESH_SUBNET)
 
 
 async def _read_current_destinations() -> NftMapContent:
@@ -285,14 +287,15 @@ async def _read_current_destinations() -> NftMapContent:
         listed = json.loads(await run_tool("nft", "-j", "list", "table", "ip", MESH_TABLE_NAME))["nftables"]
         maps = {part["map"]["name"]: part["map"].get("elem", ()) for part in listed if "map" in part}
         ports = {_format_concatenation(key): port for key, port in maps.get(NftMap.TARGETS, ())}
-        places = {
+        destinations = {
             _format_concatenation(key): f"{address} . {ports[_format_concatenation(key)]}"
             for key, address in maps.get(NftMap.ADDRESSES, ())
         }
-        places |= {
-            _format_concatenation(key): _format_concatenation(place) for key, place in maps.get(NftMap.TASKS, ())
+        destinations |= {
+            _format_concatenation(key): _format_concatenation(destination)
+            for key, destination in maps.get(NftMap.TASKS, ())
         }  # written by early versions
-        return {(NftMap.TASKS, key): place for key, place in places.items()}
+        return {(NftMap.TASKS, key): destination for key, destination in destinations.items()}
     return {}
 
 

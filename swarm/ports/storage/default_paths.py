@@ -46,8 +46,8 @@ def get_current_context() -> str:
     """Return the name of the context that commands use. SWARM_CONTEXT takes precedence, followed by the context
     selected with `swarm context use`. The default is `LOCAL_CONTEXT`.
     """
-    if named := os.environ.get("SWARM_CONTEXT"):
-        return named
+    if name := os.environ.get("SWARM_CONTEXT"):
+        return name
     try:
         with open(os.path.join(get_contexts_path(), CURRENT_CONTEXT_FILE), encoding="utf-8") as file:
             return file.read().strip() or LOCAL_CONTEXT

@@ -166,18 +166,18 @@ def try_lock(descriptor: int) -> bool:
 def stat_file(path: str) -> FileUsage | None:
     """Return a file's size and modification time, or None if it does not exist."""
     try:
-        found = os.stat(path)
+        info = os.stat(path)
     except FileNotFoundError:
         return None
-    return FileUsage(found.st_size, found.st_blocks * _STAT_BLOCK_BYTES, Instant(found.st_mtime))
+    return FileUsage(info.st_size, info.st_blocks * _STAT_BLOCK_BYTES, Instant(info.st_mtime))
 
 
 def get_file_identity(path: str) -> str:
     """Return a string that identifies the file. Two paths give the same string if they refer to the same file on the
     same host.
     """
-    found = os.stat(path)
-    return f"{read_boot_id()}/{found.st_dev}/{found.st_ino}"
+    info = os.stat(path)
+    return f"{read_boot_id()}/{info.st_dev}/{info.st_ino}"
 
 
 def is_directory(path: str) -> bool:

@@ -191,8 +191,8 @@ class BlobStore:
     def __init__(self, directory: Path, get_free_bytes: Callable[[Path], int] | None = None) -> None:
         """Create or empty the directory. `get_free_bytes` returns the free bytes on a directory's disk."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for left in directory.iterdir():
-            left.unlink()
+        for leftover in directory.iterdir():
+            leftover.unlink()
         self.folder = directory
         self._get_free_bytes = get_free_bytes or free_bytes
         self._blobs: dict[str, Blob] = {}
@@ -223,11 +223,11 @@ class BlobStore:
         """Return a blob to write to. If an earlier transfer of this blob failed and its readers are gone, writing
         resumes where that transfer stopped.
         """
-        found = self._blobs.get(digest)
-        if found is None:
-            found = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
-        found.error = None
-        return found
+        blob = self._blobs.get(digest)
+        if blob is None:
+            blob = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
+        blob.error = None
+        return blob
 
     def add(self, data: bytes) -> Blob:
         """Store a small blob, such as a manifest."""
@@ -240,8 +240,8 @@ class BlobStore:
 
     def start_upload(self, name: str) -> BlobUpload:
         """Start an upload of a blob whose digest is not known yet, under a temporary name."""
-        made = self.uploads[name] = BlobUpload(self.folder / name)
-        return made
+        upload = self.uploads[name] = BlobUpload(self.folder / name)
+        return upload
 
     def adopt(self, upload: BlobUpload, digest: str) -> None:
         """Turn a finished upload into a blob. The upload is discarded if that blob is already present or being received."""

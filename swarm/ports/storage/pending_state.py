@@ -39,8 +39,8 @@ def encode_join(pending_join: PendingJoin) -> bytes:
 def decode_join(data: bytes) -> PendingJoin | None:
     """Decode the content of `pki/join.json`. Return None if it is corrupt."""
     try:
-        found = parse_json(data)
-        pending = PendingJoin(found["key"].encode("ascii"), found["nonce"])
+        fields = parse_json(data)
+        pending = PendingJoin(fields["key"].encode("ascii"), fields["nonce"])
         load_key(pending.key_pem)
     except (ValueError, KeyError, TypeError, AttributeError, CertificateError):
         return None

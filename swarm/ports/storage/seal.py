@@ -89,8 +89,8 @@ class Sealer:
         """Return the ciphers to try for this salt: the cipher that is already known to work, or otherwise a candidate
         cipher for each data key.
         """
-        known = self._ciphers.get(salt)
-        return [known] if known is not None else (_derive_cipher(key, salt) for key in self._data_keys)
+        cipher = self._ciphers.get(salt)
+        return [cipher] if cipher is not None else (_derive_cipher(key, salt) for key in self._data_keys)
 
 
 def _derive_cipher(data_key: bytes, salt: bytes) -> AESGCM:

@@ -101,13 +101,13 @@ class StateDir:
 
     def require_node(self) -> NodeFile:
         """Load the node's identity and settings. Raises NOT_FOUND if the directory does not belong to a cluster."""
-        found = self.node()
-        if found is None:
+        node = self.node()
+        if node is None:
             raise StateDirError(
                 ErrorCode.NOT_FOUND,
                 f"{self.root} contains no node state: create a cluster with `swarm up` or join one with `swarm join`",
             )
-        return found
+        return node
 
     def require_empty(self) -> None:
         """Raise EXISTS if the directory already belongs to a cluster."""
@@ -190,10 +190,10 @@ class StateDir:
 
     def require_credentials(self) -> Credentials:
         """Load the certificate, key and roots. If they are missing, report the directory as corrupt."""
-        found = self.credentials()
-        if found is None:
+        credentials = self.credentials()
+        if credentials is None:
             raise self._make_corruption_error(IDENTITY_FILE, "the file is missing")
-        return found
+        return credentials
 
     def roots(self) -> bytes:
         """Return the trust roots, or empty bytes if they are missing. This works on a locked manager too."""
@@ -239,11 +239,11 @@ class StateDir:
     def load_or_create_join(self, entropy: Entropy) -> PendingJoin:
         """Return the key and nonce of an interrupted join, or create new ones and persist them before they are used."""
         data = self._files.read(JOIN_FILE)
-        found = None if data is None else decode_join(data)
-        if found is None:  # restarting the join loses nothing
-            found = make_pending_join(entropy)
-            self._files.write(JOIN_FILE, encode_join(found))
-        return found
+        pending_join = None if data is None else decode_join(data)
+        if pending_join is None:  # restarting the join loses nothing
+            pending_join = make_pending_join(entropy)
+            self._files.write(JOIN_FILE, encode_join(pending_join))
+        return pending_join
 
     def clear_pending_join(self) -> None:
         """Delete the record of the pending join."""

@@ -203,7 +203,7 @@ class _ArchiveExtraction:
 
     def add_hard_link(self, parts: _PathComponents, target_parts: _PathComponents) -> None:
         if "/".join(target_parts) not in self._created:
-            link, missing = (shorten_path("/".join(each)) for each in (parts, target_parts))
+            link, missing = (shorten_path("/".join(components)) for components in (parts, target_parts))
             raise tarfile.TarError(f"{link!r} is a hard link to {missing!r}, which is not a file in the archive")
         self._enter_directory(target_parts[:-1])
         source = os.dup(self._stack.descriptor)

@@ -98,9 +98,9 @@ class DiskTaskFiles:
 
     def directory(self, task_id: TaskId) -> str:
         """Return the directory that holds the task's files, or the one in which to create them."""
-        for home in self._iter_node_directories():
-            if (home / task_id).is_dir():
-                return str(home / task_id)
+        for node_directory in self._iter_node_directories():
+            if (node_directory / task_id).is_dir():
+                return str(node_directory / task_id)
         if self._root is None or not _is_trusted_directory(self._root):
             self._root = self._choose_root()
         return str(self._root / self._node_id / task_id)
@@ -123,9 +123,9 @@ class DiskTaskFiles:
         """
         return await self._run_in_thread(
             lambda: frozenset(
-                TaskId(it.name.removesuffix(STAGING_SUFFIX))
-                for home in self._iter_node_directories()
-                for it in home.iterdir()
+                TaskId(entry.name.removesuffix(STAGING_SUFFIX))
+                for node_directory in self._iter_node_directories()
+                for entry in node_directory.iterdir()
             )
         )
 
@@ -143,13 +143,13 @@ class DiskTaskFiles:
         different environment.
         """
         for root in self._roots:
-            home = root / self._node_id
-            if _is_trusted_directory(root) and _is_trusted_directory(home):
-                yield home
+            node_directory = root / self._node_id
+            if _is_trusted_directory(root) and _is_trusted_directory(node_directory):
+                yield node_directory
 
     def _choose_root(self) -> Path:
         *in_memory, root = self._roots
-        why = []
+        problems = []
         for better in in_memory:
             if not self._in_memory(better.parent):
                 continue
@@ -157,20 +157,20 @@ class DiskTaskFiles:
                 _ensure_trusted_directory(better)
                 return better
             except OSError as error:
-                why.append(f"{better} cannot be used ({error.strerror})")
-        reasons = "; ".join(why) or "no memory file system is available"
+                problems.append(f"{better} cannot be used ({error.strerror})")
+        reasons = "; ".join(problems) or "no memory file system is available"
         log.warning("writing the secrets and configs of tasks to disk at %s: %s", root, reasons)
         with suppress(OSError):  # a later write will report the error
             _ensure_trusted_directory(root)
         return root
 
     def _remove_task_files(self, task_id: TaskId) -> None:
-        for home in tuple(self._iter_node_directories()):
-            for directory in (home / task_id, home / (task_id + STAGING_SUFFIX)):
+        for node_directory in tuple(self._iter_node_directories()):
+            for directory in (node_directory / task_id, node_directory / (task_id + STAGING_SUFFIX)):
                 if directory.is_dir():
                     remove_entry(directory)
-            if not any(home.iterdir()):
-                home.rmdir()
+            if not any(node_directory.iterdir()):
+                node_directory.rmdir()
 
 
 def list_task_file_roots(agent_dir: Path, runtime_dir: str) -> tuple[Path, ...]:
@@ -179,13 +179,15 @@ def list_task_file_roots(agent_dir: Path, runtime_dir: str) -> tuple[Path, ...]:
     `agent_dir` is on the node's disk and comes last. `runtime_dir` is XDG_RUNTIME_DIR, or empty.
     """
     user = os.geteuid()
-    own = [Path("/run/swarm")]
+    runtime_roots = [Path("/run/swarm")]
     if user:
         # Also try the standard location, since the variable may be unset, as in a cron job.
-        own = [
-            Path(each) / "swarm" for each in dict.fromkeys((runtime_dir, f"/run/user/{user}")) if os.path.isabs(each)
+        runtime_roots = [
+            Path(directory) / "swarm"
+            for directory in dict.fromkeys((runtime_dir, f"/run/user/{user}"))
+            if os.path.isabs(directory)
         ]
-    return (*own, Path(f"/dev/shm/swarm-{user}"), agent_dir / "files")
+    return (*runtime_roots, Path(f"/dev/shm/swarm-{user}"), agent_dir / "files")
 
 
 def is_memory_backed(path: Path) -> bool:
@@ -223,10 +225,10 @@ def _ensure_trusted_directory(directory: Path) -> None:
 def _is_trusted_directory(directory: Path) -> bool:
     """Return True if the path is a real directory, not a link, that this user owns and no other user can write to."""
     try:
-        found = directory.lstat()
+        info = directory.lstat()
     except OSError:
         return False
-    return stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o022
+    return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not info.st_mode & 0o022
 
 
 def _write_task_files(directory: Path, files: Mapping[str, bytes]) -> None:
@@ -234,16 +236,16 @@ def _write_task_files(directory: Path, files: Mapping[str, bytes]) -> None:
     than in memory.
     """
     unfinished = directory.with_name(directory.name + STAGING_SUFFIX)
-    home = directory.parent
-    _ensure_trusted_directory(home.parent)
-    _ensure_trusted_directory(home)
+    node_directory = directory.parent
+    _ensure_trusted_directory(node_directory.parent)
+    _ensure_trusted_directory(node_directory)
     if unfinished.is_dir():
         remove_entry(unfinished)
-    _check_free_space(home, sum(map(len, files.values())))
+    _check_free_space(node_directory, sum(map(len, files.values())))
     try:
         unfinished.mkdir(mode=DIRECTORY_MODE)
-        for place, data in files.items():
-            _write_file(unfinished, place, data)
+        for relative_path, data in files.items():
+            _write_file(unfinished, relative_path, data)
         unfinished.rename(directory)
     except OSError:
         with suppress(OSError):
@@ -255,8 +257,8 @@ def _check_free_space(node_directory: Path, size_bytes: int) -> None:
     """Raise ENOSPC if the files would take more than half of the free space. `/run` is small, and the whole host breaks
     when it fills up.
     """
-    found = os.statvfs(node_directory)
-    if found.f_blocks and 2 * size_bytes > found.f_bavail * found.f_frsize:  # a ramfs has no size
+    usage = os.statvfs(node_directory)
+    if usage.f_blocks and 2 * size_bytes > usage.f_bavail * usage.f_frsize:  # a ramfs has no size
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(node_directory))
 
 

@@ -102,9 +102,9 @@ class SqliteTaskStore:
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
         """Record `tasks` and delete `removed`, in one transaction."""
-        gone = [(id,) for id in removed]
-        if tasks or gone:
-            await self._run_in_thread(lambda: self._write_assignments(tasks, gone))
+        removed_rows = [(id,) for id in removed]
+        if tasks or removed_rows:
+            await self._run_in_thread(lambda: self._write_assignments(tasks, removed_rows))
 
     async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
         """Record new task statuses, in one transaction."""
@@ -117,8 +117,8 @@ class SqliteTaskStore:
 
     async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
         """Record `networks` and delete `removed`, in one transaction."""
-        gone = [(name,) for name in removed]
-        await self._run_in_thread(lambda: self._record_networks(networks, gone))
+        removed_rows = [(name,) for name in removed]
+        await self._run_in_thread(lambda: self._record_networks(networks, removed_rows))
 
     async def aclose(self) -> None:
         await self._run_in_thread(self._close)
@@ -172,13 +172,13 @@ class SqliteTaskStore:
 
     def _quarantine_file(self, error: Exception) -> None:
         self._close()
-        aside = self._path.with_suffix(".damaged")
+        quarantine_path = self._path.with_suffix(".damaged")
         log.error(
             "%s is damaged (%s) and was renamed to %s. Tasks whose records were lost will be adopted from the "
                 "managers",
-            self._path, error, aside,
+            self._path, error, quarantine_path,
         )  # fmt: skip
-        os.replace(self._path, aside)
+        os.replace(self._path, quarantine_path)
         for leftover in ("-wal", "-shm"):
             Path(f"{self._path}{leftover}").unlink(missing_ok=True)
 

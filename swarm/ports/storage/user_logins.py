@@ -81,8 +81,8 @@ def load_login(name: str) -> UserLogin:
 
 def save_login(login: UserLogin) -> None:
     """Save a new or renewed login. The key is written before the certificate that depends on it."""
-    place = os.path.join(get_contexts_path(), login.name)
-    disk.make_directory(place)
+    directory = os.path.join(get_contexts_path(), login.name)
+    disk.make_directory(directory)
     about = {
         "user": login.user, "cluster": login.cluster_id, "managers": login.managers, "renew_at": login.renew_at
     }  # fmt: skip

@@ -138,8 +138,10 @@ class Vault:
             keys = (entropy.bytes(DATA_KEY_BYTES), *keys)
             wrapper = Sealer(unlock_key, entropy.bytes(SALT_BYTES))
         settled = not keys  # a manager that was never locked has nothing to rewrite
-        known = self.lock.data_key_generation if unlock_key else generation
-        lock = AutolockState(generation, bool(unlock_key), b"", settled, known, self.lock.certificate_generation)
+        data_key_generation = self.lock.data_key_generation if unlock_key else generation
+        lock = AutolockState(
+            generation, bool(unlock_key), b"", settled, data_key_generation, self.lock.certificate_generation
+        )
         self._save_lock(lock, keys, wrapper)
         if keys:
             self._set_file_keys(keys, entropy.bytes(SALT_BYTES))
@@ -228,15 +230,15 @@ class Vault:
 
     def _decode_lock(self, data: bytes) -> AutolockState:
         try:
-            found: dict[str, Any] = parse_json(data)
-            keys = bytes.fromhex(found["keys"])
+            fields: dict[str, Any] = parse_json(data)
+            keys = bytes.fromhex(fields["keys"])
             lock = AutolockState(
-                int(found["generation"]),
-                bool(found["locked"]),
+                int(fields["generation"]),
+                bool(fields["locked"]),
                 keys,
-                bool(found["settled"]),
-                int(found["data_key_generation"]),
-                int(found.get("certificate_generation", 0)),  # earlier versions never replaced the certificate
+                bool(fields["settled"]),
+                int(fields["data_key_generation"]),
+                int(fields.get("certificate_generation", 0)),  # earlier versions never replaced the certificate
             )
             if not keys if lock.is_locked else len(keys) % DATA_KEY_BYTES:
                 raise ValueError("the file encryption keys are missing")
@@ -253,4 +255,4 @@ class Vault:
 
 
 def _split_keys(keys: bytes) -> tuple[bytes, ...]:
-    return tuple(keys[at : at + DATA_KEY_BYTES] for at in range(0, len(keys), DATA_KEY_BYTES))
+    return tuple(keys[offset : offset + DATA_KEY_BYTES] for offset in range(0, len(keys), DATA_KEY_BYTES))

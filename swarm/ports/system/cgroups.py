@@ -108,41 +108,43 @@ class TaskCgroups:
 
 def parse_hierarchies(mount_table: str, own_groups: str) -> tuple[CgroupHierarchy, ...]:
     """Parse the hierarchies from the contents of /proc/self/mountinfo and /proc/self/cgroup, v2 first."""
-    own: dict[str, str] = {}
+    own_paths: dict[str, str] = {}
     for line in own_groups.splitlines():
         _, controllers, path = line.split(":", 2)
-        own.update(dict.fromkeys(controllers.split(","), path))
-    found: list[CgroupHierarchy] = []
+        own_paths.update(dict.fromkeys(controllers.split(","), path))
+    hierarchies: list[CgroupHierarchy] = []
     for line in mount_table.splitlines():
         left, _, right = line.partition(" - ")
         kind, _, options = right.split(" ", 2)
         root, mount_point = (
-            _OCTAL_ESCAPE_PATTERN.sub(lambda found: chr(int(found[1], 8)), text) for text in left.split(" ")[3:5]
+            _OCTAL_ESCAPE_PATTERN.sub(lambda match: chr(int(match[1], 8)), text) for text in left.split(" ")[3:5]
         )
-        if kind == "cgroup2" and "" in own:
-            found.append(
-                CgroupHierarchy(2, frozenset(), _list_ancestor_directories(mount_point, root, own[""]), root == "/")
+        if kind == "cgroup2" and "" in own_paths:
+            hierarchies.append(
+                CgroupHierarchy(
+                    2, frozenset(), _list_ancestor_directories(mount_point, root, own_paths[""]), root == "/"
+                )
             )
         elif kind == "cgroup":
-            names = frozenset(options.split(" ")[-1].split(",")) & frozenset(own)
+            names = frozenset(options.split(" ")[-1].split(",")) & frozenset(own_paths)
             if names & {"cpu", "memory", "pids"}:
-                found.append(
+                hierarchies.append(
                     CgroupHierarchy(
-                        1, names, _list_ancestor_directories(mount_point, root, own[min(names)]), root == "/"
+                        1, names, _list_ancestor_directories(mount_point, root, own_paths[min(names)]), root == "/"
                     )
                 )
-    return tuple(sorted(found, key=lambda hierarchy: (-hierarchy.version, hierarchy.groups)))
+    return tuple(sorted(hierarchies, key=lambda hierarchy: (-hierarchy.version, hierarchy.groups)))
 
 
 def list_candidate_parents(hierarchy: CgroupHierarchy) -> tuple[CgroupParent, ...]:
     """Return the cgroups under which task cgroups could be created, best first."""
-    *above, own = hierarchy.groups
+    *above, own_group = hierarchy.groups
     if not hierarchy.is_whole:
         above = []
     if hierarchy.version == 1:
         above = above[:1]
-    is_divisible = hierarchy.version == 1 or not above or not own.endswith(SYSTEMD_SERVICE_SUFFIX)
-    chosen = (*above, own) if is_divisible else above
+    is_divisible = hierarchy.version == 1 or not above or not own_group.endswith(SYSTEMD_SERVICE_SUFFIX)
+    chosen = (*above, own_group) if is_divisible else above
     return tuple(CgroupParent(directory, hierarchy.version, hierarchy.controllers) for directory in chosen)
 
 
@@ -158,13 +160,16 @@ def find_writable_parents() -> tuple[CgroupParent, ...]:
     """Return the cgroups under which the node is allowed to create task cgroups, at most one per hierarchy."""
     usable: list[CgroupParent] = []
     for hierarchy in read_hierarchies():
-        home = next((place for place in list_candidate_parents(hierarchy) if os.access(place.directory, os.W_OK)), None)
-        if home is None:
+        parent = next(
+            (candidate for candidate in list_candidate_parents(hierarchy) if os.access(candidate.directory, os.W_OK)),
+            None,
+        )
+        if parent is None:
             continue
-        if home.version == 2:
-            controllers = disk.read_bytes(f"{home.directory}/cgroup.controllers").decode().split()
-            home = evolve(home, controllers=frozenset(controllers))
-        usable.append(home)
+        if parent.version == 2:
+            controllers = disk.read_bytes(f"{parent.directory}/cgroup.controllers").decode().split()
+            parent = evolve(parent, controllers=frozenset(controllers))
+        usable.append(parent)
     return tuple(usable)
 
 
@@ -187,7 +192,7 @@ def read_own_limits(hierarchies: tuple[CgroupHierarchy, ...]) -> tuple[int, int]
 
 def list_enforceable_controllers(parents: tuple[CgroupParent, ...]) -> frozenset[str]:
     """Return which of the cpu, memory and pids controllers are available in at least one hierarchy."""
-    offered = frozenset[str]().union(*(home.controllers for home in parents))
+    offered = frozenset[str]().union(*(parent.controllers for parent in parents))
     return offered & {"cpu", "memory", "pids"}
 
 
@@ -202,39 +207,43 @@ def create_task_cgroups(parents: tuple[CgroupParent, ...], name: str, limits: Cg
     tracked = ""
     directories: list[str] = []
     missing = dict.fromkeys(limits.required_controllers, "the node cannot write to any control group of this machine")
-    for home in parents:
-        wanted = [
+    for parent in parents:
+        controllers = [
             controller
             for controller in limits.required_controllers
-            if controller in home.controllers and controller in missing
+            if controller in parent.controllers and controller in missing
         ]
-        if home.version == 1 and not wanted:
+        if parent.version == 1 and not controllers:
             continue
         try:
-            directory = _create_task_directory(home, name, wanted)
-            for controller in wanted:
-                _set_limit(directory, home.version, controller, limits)
+            directory = _create_task_directory(parent, name, controllers)
+            for controller in controllers:
+                _set_limit(directory, parent.version, controller, limits)
                 del missing[controller]
         except OSError as error:
             missing.update(
-                {controller: f"{error.strerror} ({error.filename})" for controller in wanted if controller in missing}
+                {
+                    controller: f"{error.strerror} ({error.filename})"
+                    for controller in controllers
+                    if controller in missing
+                }
             )
             # The cgroup may exist even though a limit could not be set. If so, the task still joins it.
-            directory = f"{home.directory}/{TASKS_CGROUP_NAME}/{name}"
+            directory = f"{parent.directory}/{TASKS_CGROUP_NAME}/{name}"
             if not disk.is_directory(directory):
                 continue
         directories.append(directory)
-        if home.version == 2:
+        if parent.version == 2:
             tracked = directory
-    return TaskCgroups(tracked, tuple(directories), tuple(f"{key}: {why}" for key, why in missing.items()))
+    return TaskCgroups(tracked, tuple(directories), tuple(f"{key}: {reason}" for key, reason in missing.items()))
 
 
 def find_task_cgroups(parents: tuple[CgroupParent, ...], name: str) -> TaskCgroups:
     """Return the cgroups of a task that currently exist."""
-    paths = {home: f"{home.directory}/{TASKS_CGROUP_NAME}/{name}" for home in parents}
-    present = {home: path for home, path in paths.items() if disk.is_directory(path)}
-    tracked = next((path for home, path in present.items() if home.version == 2), "")
-    return TaskCgroups(tracked, tuple(present.values()))
+    paths = {parent: f"{parent.directory}/{TASKS_CGROUP_NAME}/{name}" for parent in parents}
+    existing = {parent: path for parent, path in paths.items() if disk.is_directory(path)}
+    tracked = next((path for parent, path in existing.items() if parent.version == 2), "")
+    return TaskCgroups(tracked, tuple(existing.values()))
 
 
 def list_pids(group: TaskCgroups) -> list[int]:
@@ -270,12 +279,12 @@ def kill_task_processes(group: TaskCgroups) -> bool:
 
 def remove_task_cgroups(group: TaskCgroups) -> bool:
     """Remove a task's cgroups, and their parent if it is empty. Return False if one of them still contains a process."""
-    gone = True
+    all_removed = True
     for directory in group.directories:
         for below, _, _ in os.walk(directory, topdown=False):
-            gone = disk.remove_empty_directory(below) and gone
+            all_removed = disk.remove_empty_directory(below) and all_removed
         disk.remove_empty_directory(os.path.dirname(directory))
-    return gone
+    return all_removed
 
 
 def enable_subtree_controllers(directory: str, controllers: Iterable[str]) -> None:

@@ -30,7 +30,7 @@ FSYNC_TEST_FILE = "doctor.try"
 
 def collect_machine_facts(directory: Path) -> MachineFacts:
     """Collect facts about this host and the disk that holds the state directory. Blocks on disk I/O."""
-    room = os.statvfs(directory)
+    usage = os.statvfs(directory)
     flush_s, problem = 0.0, ""
     try:
         flush_s = _measure_fsync_s(directory / FSYNC_TEST_FILE)
@@ -43,10 +43,10 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         boot_id=boot_id,
         pid=os.getpid(),
         directory=str(directory),
-        size_bytes=room.f_blocks * room.f_frsize,
-        free_bytes=room.f_bavail * room.f_frsize,
-        files=room.f_files,
-        free_files=room.f_favail,
+        size_bytes=usage.f_blocks * usage.f_frsize,
+        free_bytes=usage.f_bavail * usage.f_frsize,
+        files=usage.f_files,
+        free_files=usage.f_favail,
         flush_s=flush_s,
         disk_problem=problem,
         tables=read_kernel_tables(),
@@ -75,10 +75,10 @@ def _measure_fsync_s(path: Path) -> float:
     descriptor = disk.open_append(str(path))
     try:
         for _ in range(FSYNC_SAMPLES):
-            began = time.monotonic()
+            started_at = time.monotonic()
             os.write(descriptor, bytes(FSYNC_SAMPLE_BYTES))
             os.fdatasync(descriptor)
-            took.append(time.monotonic() - began)
+            took.append(time.monotonic() - started_at)
     finally:
         os.close(descriptor)
         os.unlink(path)

@@ -48,14 +48,14 @@ class FileWatch:
             data = os.read(self._descriptor, READ_BUFFER_BYTES)
         except BlockingIOError:
             return []
-        found: list[int] = []
-        at = 0
-        while at < len(data):
-            number, mask, _, length = _INOTIFY_EVENT.unpack_from(data, at)
+        watch_descriptors: list[int] = []
+        offset = 0
+        while offset < len(data):
+            number, mask, _, length = _INOTIFY_EVENT.unpack_from(data, offset)
             if mask & _IN_MODIFY:
-                found.append(number)
-            at += _INOTIFY_EVENT.size + length
-        return found
+                watch_descriptors.append(number)
+            offset += _INOTIFY_EVENT.size + length
+        return watch_descriptors
 
     async def wait(self) -> None:
         """Wait until a watched file is written."""

@@ -37,17 +37,17 @@ def freeze_processes(processes: Collection[int], seconds: float) -> None:
 def walk_process_tree(processes: Collection[int], proc: Path = Path("/proc")) -> Iterator[int]:
     """Yield these processes and all their descendants that are visible from this PID namespace."""
     children: defaultdict[int, list[int]] = defaultdict(list)
-    known = set()
+    existing_pids = set()
     for entry in proc.iterdir():
         if entry.name.isdecimal():
             try:
                 parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
             except (OSError, ValueError, IndexError):
                 continue  # the process has exited
-            known.add(int(entry.name))
+            existing_pids.add(int(entry.name))
             children[parent].append(int(entry.name))
-    left = [process for process in dict.fromkeys(processes) if process in known]
-    while left:
-        process = left.pop()
+    pending = [process for process in dict.fromkeys(processes) if process in existing_pids]
+    while pending:
+        process = pending.pop()
         yield process
-        left += children.pop(process, ())
+        pending += children.pop(process, ())

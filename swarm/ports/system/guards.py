@@ -109,8 +109,8 @@ class DeadlineGuard:
     def is_alive(self) -> bool:
         """Whether the guard is still waiting or killing."""
         processes.reap(self.pid)
-        found = processes.stat(self.pid)
-        return found is not None and found.is_alive and found.group == self.pid
+        process = processes.stat(self.pid)
+        return process is not None and process.is_alive and process.group == self.pid
 
     def set(self, deadline: float) -> None:
         """Set the time, in seconds since boot, at which the task is killed."""
@@ -127,11 +127,11 @@ class DeadlineGuard:
 def start_guard(task_id: str, deadline: float, markers: TaskProcessMarkers) -> DeadlineGuard:
     """Start a guard that kills a task at `deadline`, in seconds since boot. Raises `OSError`."""
     timer = check_libc_result(load_libc().timerfd_create(BOOT_CLOCK, CLOSE_ON_EXEC))
-    made = DeadlineGuard(0, timer)
+    guard = DeadlineGuard(0, timer)
     try:
-        made.set(deadline)
+        guard.set(deadline)
         killer = (sys.executable, "-I", "-S", "-c", KILLER_SCRIPT, markers.variable, str(markers.badge), markers.group)
-        made.pid = processes.spawn(
+        guard.pid = processes.spawn(
             SpawnRequest(
                 (GUARD_SHELL_PATH, "-c", GUARD_SCRIPT, GUARD_PROCESS_NAME, task_id, *killer),
                 {"PATH": os.defpath},
@@ -141,7 +141,7 @@ def start_guard(task_id: str, deadline: float, markers: TaskProcessMarkers) -> D
     except OSError:
         os.close(timer)
         raise
-    return made
+    return guard
 
 
 def kill_stale_guards(task_id: str, current_pid: int) -> None:
@@ -153,9 +153,9 @@ def kill_stale_guards(task_id: str, current_pid: int) -> None:
 
 def _find_guard_pids(task_id: str) -> Iterator[int]:
     names = [GUARD_PROCESS_NAME.encode(), task_id.encode()]
-    for found in processes.iter_processes():
-        if found.id.pid == found.group and processes.read_command_line(found.id.pid).split(b"\0")[3:5] == names:
-            yield found.id.pid
+    for process in processes.iter_processes():
+        if process.id.pid == process.group and processes.read_command_line(process.id.pid).split(b"\0")[3:5] == names:
+            yield process.id.pid
 
 
 def _kill_guard(pid: int) -> None:

@@ -39,7 +39,7 @@ def read_kernel_tables(root: Path = Path("/proc")) -> tuple[KernelTable, ...]:
     """Return the usage of all kernel tables whose size is known. inotify instances are included only if they are nearly
     exhausted.
     """
-    found: list[KernelTable] = []
+    tables: list[KernelTable] = []
     for measured in (
         _read_conntrack_usage,
         _read_neighbor_usage,
@@ -49,8 +49,8 @@ def read_kernel_tables(root: Path = Path("/proc")) -> tuple[KernelTable, ...]:
         _read_ephemeral_port_usage,
     ):
         with suppress(ValueError, LookupError):  # skip a table that cannot be parsed
-            found += measured(root)
-    return tuple(table for table in found if table.limit > 0)
+            tables += measured(root)
+    return tuple(table for table in tables if table.limit > 0)
 
 
 def _read_conntrack_usage(root: Path) -> Iterator[KernelTable]:
@@ -63,8 +63,8 @@ def _read_conntrack_usage(root: Path) -> Iterator[KernelTable]:
 
 
 def _read_file_usage(root: Path) -> Iterator[KernelTable]:
-    own = _count_entries(root / "self/fd")
-    yield KernelTable(KernelTableName.DAEMON_FILES, own, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+    open_files = _count_entries(root / "self/fd")
+    yield KernelTable(KernelTableName.DAEMON_FILES, open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
     used, _, limit = map(int, _read_words(root / "sys/fs/file-nr"))
     yield KernelTable(KernelTableName.FILES, used, limit)
 
@@ -96,13 +96,13 @@ def _read_inotify_usage(root: Path) -> Iterator[KernelTable]:
 
 def _count_spare_inotify_instances() -> int:
     """Return how many more inotify instances this user can create, up to `SPARE_INOTIFY_INSTANCES`."""
-    system, made = ctypes.CDLL(None, use_errno=True), list[int]()
+    system, descriptors = ctypes.CDLL(None, use_errno=True), list[int]()
     with suppress(AttributeError):
-        while len(made) < SPARE_INOTIFY_INSTANCES and (descriptor := system.inotify_init1(_IN_CLOEXEC)) >= 0:
-            made.append(descriptor)
-    for descriptor in made:
+        while len(descriptors) < SPARE_INOTIFY_INSTANCES and (descriptor := system.inotify_init1(_IN_CLOEXEC)) >= 0:
+            descriptors.append(descriptor)
+    for descriptor in descriptors:
         os.close(descriptor)
-    return len(made)
+    return len(descriptors)
 
 
 def _read_ephemeral_port_usage(root: Path) -> Iterator[KernelTable]:
@@ -113,12 +113,12 @@ def _read_ephemeral_port_usage(root: Path) -> Iterator[KernelTable]:
         line.split() for name in ("net/sockstat", "net/sockstat6") for line in _read_text(root / name).splitlines()
     ]
     counts = [dict(zip(words[1::2], words[2::2], strict=False)) for words in lines if words[0] in ("TCP:", "TCP6:")]
-    open_ = sum(int(each.get("inuse", 0)) + int(each.get("tw", 0)) for each in counts)
+    open_ = sum(int(counters.get("inuse", 0)) + int(counters.get("tw", 0)) for counters in counts)
     used: Counter[str] = Counter()
     for name in ("net/tcp", "net/tcp6") if open_ >= PORT_USAGE_SCAN_THRESHOLD * limit else ():
         for line in _read_text(root / name, CONNECTIONS_BYTES_MAX).splitlines()[1:]:
-            _, own, other, *_ = line.split(maxsplit=3)
-            if first <= int(own.rpartition(":")[2], 16) <= last:
+            _, local_address, other, *_ = line.split(maxsplit=3)
+            if first <= int(local_address.rpartition(":")[2], 16) <= last:
                 used[other] += not other.endswith(_UNCONNECTED_SUFFIX)
     yield KernelTable(KernelTableName.CLIENT_PORTS, max(used.values(), default=0), limit)
 
@@ -139,19 +139,19 @@ def find_wrong_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
     empty if the host has no network devices for either.
     """
     devices = [path.name for path in (root / "sys/net/ipv4/conf").glob("swarm*")]
-    found = []
-    name, wanted = _IP_FORWARD_SETTING
+    settings = []
+    name, expected = _IP_FORWARD_SETTING
     if any(device not in TUNNEL_DEVICES for device in devices) and (value := _read_line(root / "sys" / name)) not in (
         "",
-        wanted,
+        expected,
     ):
-        found.append(KernelSetting(name.replace("/", "."), value, wanted))
+        settings.append(KernelSetting(name.replace("/", "."), value, expected))
     for device in devices:
         if device in (MESH_DEVICE_NAME, *TUNNEL_DEVICES):
             values = [_read_line(root / f"sys/net/ipv4/conf/{which}/rp_filter") for which in ("all", device)]
             if max(values) == _STRICT:  # the kernel uses the higher value
-                found.append(KernelSetting(f"net.ipv4.conf.{device}.rp_filter", _STRICT, _LOOSE))
-    return tuple(found)
+                settings.append(KernelSetting(f"net.ipv4.conf.{device}.rp_filter", _STRICT, _LOOSE))
+    return tuple(settings)
 
 
 def _count_entries(directory: Path) -> int:

@@ -20,8 +20,8 @@ def get_login_name(pid: int, user_id: int) -> str:
             logged_in = int(file.read())
     except (OSError, ValueError):  # the kernel has no audit support, or the process has exited
         logged_in = UNSET_LOGIN_UID
-    found = user_id if logged_in == UNSET_LOGIN_UID else logged_in
-    return "" if found in (0, os.geteuid()) else _look_up_user_name(found)
+    login_uid = user_id if logged_in == UNSET_LOGIN_UID else logged_in
+    return "" if login_uid in (0, os.geteuid()) else _look_up_user_name(login_uid)
 
 
 def _look_up_user_name(user_id: int) -> str:

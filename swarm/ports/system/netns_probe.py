@@ -66,13 +66,13 @@ async def probe_service(pid: int, resolver: str, name: str, query_id: int) -> st
 @contextmanager
 def _enter_network_namespace(pid: int) -> Iterator[None]:
     """Enter a process's network namespace, so that sockets created in the block belong to it. The block must not await."""
-    with open_descriptor("/proc/thread-self/ns/net", os.O_RDONLY) as own:
+    with open_descriptor("/proc/thread-self/ns/net", os.O_RDONLY) as own_netns:
         with open_descriptor(f"/proc/{pid}/ns/net", os.O_RDONLY) as other:
             enter_netns(other)
         try:
             yield
         finally:
-            enter_netns(own)
+            enter_netns(own_netns)
 
 
 def _build_dns_query(name: str, query_id: int) -> bytes:
@@ -85,17 +85,17 @@ def _build_dns_query(name: str, query_id: int) -> bytes:
 def _parse_first_address(reply: bytes) -> str:
     """Return the first IPv4 address in a DNS reply, or an empty string if it has none."""
     count = _DNS_HEADER.unpack_from(reply)[3] if len(reply) >= _DNS_HEADER.size else 0
-    at = reply.find(b"\0", _DNS_HEADER.size) + 5  # skip the question section
+    offset = reply.find(b"\0", _DNS_HEADER.size) + 5  # skip the question section
     for _ in range(count):
         # Skip the record's name, which ends in a zero byte or a two-byte compression pointer.
-        while at < len(reply) and reply[at] and reply[at] < 0xC0:
-            at += reply[at] + 1
-        at += 2 if at < len(reply) and reply[at] else 1
-        if at + _DNS_RECORD_HEADER.size > len(reply):
+        while offset < len(reply) and reply[offset] and reply[offset] < 0xC0:
+            offset += reply[offset] + 1
+        offset += 2 if offset < len(reply) and reply[offset] else 1
+        if offset + _DNS_RECORD_HEADER.size > len(reply):
             break
-        kind, _, _, size = _DNS_RECORD_HEADER.unpack_from(reply, at)
-        at += _DNS_RECORD_HEADER.size
-        if kind == _A and size == 4 and at + size <= len(reply):
-            return socket.inet_ntoa(reply[at : at + size])
-        at += size
+        kind, _, _, size = _DNS_RECORD_HEADER.unpack_from(reply, offset)
+        offset += _DNS_RECORD_HEADER.size
+        if kind == _A and size == 4 and offset + size <= len(reply):
+            return socket.inet_ntoa(reply[offset : offset + size])
+        offset += size
     return ""

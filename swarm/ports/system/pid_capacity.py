@@ -47,7 +47,7 @@ class PidCapacity:
 def make_pid_capacity(hierarchies: tuple[CgroupHierarchy, ...]) -> PidCapacity:
     """Return a checker for the PID limits of this host and of the cgroups in these hierarchies."""
     return PidCapacity(
-        tuple(group for each in hierarchies for group in each.groups if disk.is_file(f"{group}/pids.max"))
+        tuple(group for hierarchy in hierarchies for group in hierarchy.groups if disk.is_file(f"{group}/pids.max"))
     )
 
 

@@ -144,8 +144,8 @@ def read_lock_limit(pid: int) -> int:
     except ProcessLookupError:
         return 0
     except PermissionError:  # another user's process: anyone may read its limits file, but that is much slower
-        found = _LOCK_LIMIT_PATTERN.search(_read_proc_file(pid, "limits"))
-        return int(found[1]) if found else 0
+        match = _LOCK_LIMIT_PATTERN.search(_read_proc_file(pid, "limits"))
+        return int(match[1]) if match else 0
 
 
 def measure_memory(members: Iterable[ProcessId], threshold_bytes: int) -> int:
@@ -182,8 +182,8 @@ def is_exec_in_progress(pid: int) -> bool:
 def iter_processes() -> Iterator[ProcessStat]:
     """Yield every running process in this PID namespace."""
     for name in os.listdir(_PROC_DIR):
-        if name.isdecimal() and (found := stat(int(name))) is not None and found.is_alive:
-            yield found
+        if name.isdecimal() and (process := stat(int(name))) is not None and process.is_alive:
+            yield process
 
 
 def spawn(request: SpawnRequest) -> int:
@@ -194,7 +194,7 @@ def spawn(request: SpawnRequest) -> int:
     """
     actions: list[FileAction] = [(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)]
     actions += [(os.POSIX_SPAWN_CLOSE, number) for number in _list_inheritable_fds() if number not in request.fds]
-    actions += [(os.POSIX_SPAWN_DUP2, ours, theirs) for theirs, ours in sorted(request.fds.items())]
+    actions += [(os.POSIX_SPAWN_DUP2, parent_fd, child_fd) for child_fd, parent_fd in sorted(request.fds.items())]
     defaults = set(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
     return spawn_session(request.arguments, request.env, actions, defaults)
 
@@ -232,16 +232,16 @@ def reap_orphans() -> None:
     """
     if os.getpid() != 1:
         return
-    own = read_lock_limit(1)
+    init_limit = read_lock_limit(1)
     for name in os.listdir(_PROC_DIR):
-        found = stat(int(name)) if name.isdecimal() else None
+        process = stat(int(name)) if name.isdecimal() else None
         if (
-            found is not None
-            and found.parent == 1
-            and not found.is_alive
-            and read_lock_limit(found.id.pid) not in (0, own)
+            process is not None
+            and process.parent == 1
+            and not process.is_alive
+            and read_lock_limit(process.id.pid) not in (0, init_limit)
         ):
-            reap(found.id.pid)
+            reap(process.id.pid)
 
 
 def signal_process(process: ProcessId, signal_number: int) -> bool:
@@ -286,8 +286,8 @@ def parse_signal(name: str) -> int:
     elif text.startswith("RTMAX-") and text[6:].isdecimal():
         number = signal.SIGRTMAX - int(text[6:])
     else:
-        found = signal.Signals.__members__.get(f"SIG{text}")
-        number = 0 if found is None else int(found)
+        member = signal.Signals.__members__.get(f"SIG{text}")
+        number = 0 if member is None else int(member)
     if number not in {int(valid) for valid in signal.valid_signals()}:
         raise ValueError(f"unknown signal {name!r}")
     return number
@@ -327,14 +327,14 @@ def _list_inheritable_fds() -> list[int]:
     """Return the file descriptors that a child process would inherit. These can only be descriptors that this process
     itself inherited, because it opens all of its own descriptors as close-on-exec.
     """
-    found: list[int] = []
+    descriptors: list[int] = []
     for name in os.listdir(f"{_PROC_DIR}/self/fd"):
         try:
             if int(name) > 2 and os.get_inheritable(int(name)):
-                found.append(int(name))
+                descriptors.append(int(name))
         except OSError:
             continue  # the descriptor that was used to list the directory
-    return found
+    return descriptors
 
 
 def _read_proc_file(pid: int, name: str) -> bytes:

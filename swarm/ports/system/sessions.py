@@ -149,32 +149,32 @@ def open_session(
     session leader opens becomes its controlling terminal, so the program must open it by name. `arguments` is called
     with that name, or with an empty string if there is no terminal.
     """
-    theirs: dict[int, int] = {}
-    ours: dict[int, int] = {}
+    child_fds: dict[int, int] = {}
+    parent_fds: dict[int, int] = {}
     terminal = -1
     try:
         if size is not None:
-            ours[0], terminal = os.openpty()
+            parent_fds[0], terminal = os.openpty()
             _set_terminal_size(terminal, *size)
             os.fchown(terminal, owner, -1)
             name = os.ttyname(terminal)
         else:
             name = ""
-            ours[1], theirs[1] = os.pipe()
-            ours[2], theirs[2] = os.pipe()
+            parent_fds[1], child_fds[1] = os.pipe()
+            parent_fds[2], child_fds[2] = os.pipe()
             if has_input:
-                theirs[0], ours[0] = os.pipe()
-        pid = spawn(SpawnRequest(arguments(name), env, theirs))
+                child_fds[0], parent_fds[0] = os.pipe()
+        pid = spawn(SpawnRequest(arguments(name), env, child_fds))
     except OSError:
-        disk.close([*ours.values(), *([terminal] if terminal >= 0 else [])])
+        disk.close([*parent_fds.values(), *([terminal] if terminal >= 0 else [])])
         raise
     finally:
-        disk.close([*theirs.values()])
-    found = stat(pid)
-    assert found is not None, "a child process must have a /proc entry until it is reaped"
-    streams = {number: trio.lowlevel.FdStream(descriptor) for number, descriptor in ours.items()}
+        disk.close([*child_fds.values()])
+    process = stat(pid)
+    assert process is not None, "a child process must have a /proc entry until it is reaped"
+    streams = {number: trio.lowlevel.FdStream(descriptor) for number, descriptor in parent_fds.items()}
     outputs = [stream for number, stream in streams.items() if number or size is not None]
-    return ProcessSession(found.id, streams.get(0), tuple(outputs), terminal)
+    return ProcessSession(process.id, streams.get(0), tuple(outputs), terminal)
 
 
 async def terminate_session(leader: ProcessId) -> None:
@@ -197,7 +197,7 @@ async def terminate_session(leader: ProcessId) -> None:
 
 
 def _list_session_processes(session: int) -> list[ProcessId]:
-    return [found.id for found in iter_processes() if found.session == session]
+    return [process.id for process in iter_processes() if process.session == session]
 
 
 def _signal_all(members: Iterable[ProcessId], signal_number: int) -> None:

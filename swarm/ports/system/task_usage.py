@@ -37,8 +37,8 @@ def read_cpu_s(groups: TaskCgroups, task_processes: Iterable[ProcessId]) -> floa
     """Return the CPU time, in seconds, that the task has used since it started."""
     for directory in groups.directories:
         for name, number, units in _CPU_USAGE_FILES:
-            if found := number.search(_read_bytes_or_empty(f"{directory}/{name}")):
-                return int(found[1]) / units
+            if match := number.search(_read_bytes_or_empty(f"{directory}/{name}")):
+                return int(match[1]) / units
     return (
         sum(sum(map(int, _read_stat_fields(process.pid)[_STAT_TIME_FIELDS])) for process in task_processes)
         / CLOCK_TICKS_PER_S

@@ -86,12 +86,12 @@ class HostCsiPlugins:
 
     def list_plugins(self) -> Collection[str]:
         try:
-            found = os.listdir(self._sockets)
+            names = os.listdir(self._sockets)
         except OSError:
             return ()
         return sorted(
             name.removesuffix(_SOCKET_SUFFIX)
-            for name in found
+            for name in names
             if name.endswith(_SOCKET_SUFFIX) and name != _SOCKET_SUFFIX
         )
 
@@ -109,8 +109,8 @@ class HostCsiPlugins:
         return CsiMountPaths(driver, handle, str(self._mounts / driver / name))
 
     def list_mount_paths(self) -> Collection[CsiMountPaths]:
-        found = self._mounts.glob("*/*")
-        return [CsiMountPaths(path.parent.name, unquote(path.name), str(path)) for path in sorted(found)]
+        paths = self._mounts.glob("*/*")
+        return [CsiMountPaths(path.parent.name, unquote(path.name), str(path)) for path in sorted(paths)]
 
     def create_directories(self, paths: CsiMountPaths) -> None:
         try:

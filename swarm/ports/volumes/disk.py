@@ -118,11 +118,11 @@ class DiskVolumeStorage:
         self._folders: dict[str, Path] = {}
 
     def list_volumes(self) -> list[EngineVolume]:
-        return [self._register_volume(one) for one in self._engine.list_volumes()]
+        return [self._register_volume(volume) for volume in self._engine.list_volumes()]
 
     def find_volume(self, volume: str) -> EngineVolume | None:
-        found = self._engine.find_volume(volume)
-        return None if found is None else self._register_volume(found)
+        listed_volume = self._engine.find_volume(volume)
+        return None if listed_volume is None else self._register_volume(listed_volume)
 
     def create_volume(self, volume: str, labels: Mapping[str, str]) -> EngineVolume:
         created = self._register_volume(self._engine.create_volume(volume, labels))
@@ -243,13 +243,13 @@ class DiskVolumeStorage:
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
         # A write sets both times. A rename sets only ctime, and mtime alone may come from another host's clock.
         with closing(walk(self._get_path(volume, name))) as tree:
-            return any(min(found.info.st_mtime_ns, found.info.st_ctime_ns) > time_ns for found in tree)
+            return any(min(entry.info.st_mtime_ns, entry.info.st_ctime_ns) > time_ns for entry in tree)
 
     def shares_files(self, volume: str, name: str) -> bool:
         links_elsewhere = Counter[int]()
-        for found in walk(self._get_path(volume, name)):
-            if not stat.S_ISDIR(found.info.st_mode) and found.info.st_nlink > 1:
-                links_elsewhere[found.info.st_ino] = links_elsewhere.get(found.info.st_ino, found.info.st_nlink) - 1
+        for entry in walk(self._get_path(volume, name)):
+            if not stat.S_ISDIR(entry.info.st_mode) and entry.info.st_nlink > 1:
+                links_elsewhere[entry.info.st_ino] = links_elsewhere.get(entry.info.st_ino, entry.info.st_nlink) - 1
         return any(links_elsewhere.values())
 
     def read_rename_time_ns(self, volume: str, name: str) -> int:
@@ -257,12 +257,12 @@ class DiskVolumeStorage:
 
     def measure(self, volume: str, name: str) -> DirectoryMeasurement:
         size_bytes, written_at, linked = 0, 0.0, set[int]()
-        for found in walk(self._get_path(volume, name)):
-            written_at = max(written_at, found.info.st_mtime)
-            if stat.S_ISREG(found.info.st_mode) and found.info.st_ino not in linked:
-                size_bytes += found.info.st_size
-                if found.info.st_nlink > 1:
-                    linked.add(found.info.st_ino)
+        for entry in walk(self._get_path(volume, name)):
+            written_at = max(written_at, entry.info.st_mtime)
+            if stat.S_ISREG(entry.info.st_mode) and entry.info.st_ino not in linked:
+                size_bytes += entry.info.st_size
+                if entry.info.st_nlink > 1:
+                    linked.add(entry.info.st_ino)
         return DirectoryMeasurement(size_bytes, Instant(written_at))
 
 

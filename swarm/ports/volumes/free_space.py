@@ -55,7 +55,7 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
         return None
     if not receiver.number:
         tree_files.clear_directory(receiver.root)
-    held_bytes = sum(found.info.st_blocks for found in _walk_regular_files(receiver.root)) * _ST_BLOCKS_UNIT_BYTES
+    held_bytes = sum(entry.info.st_blocks for entry in _walk_regular_files(receiver.root)) * _ST_BLOCKS_UNIT_BYTES
     space = os.statvfs(receiver.root)
     return (
         ReceiverSpace(space.f_bfree * space.f_frsize, held_bytes) if space.f_blocks else None
@@ -76,8 +76,8 @@ def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> I
     reads file contents only if the files occupy more than `available_bytes` on the sender.
     """
     taken_bytes = 0
-    for count, found in enumerate(_walk_regular_files(root), 1):
-        taken_bytes += found.info.st_blocks * _ST_BLOCKS_UNIT_BYTES
+    for count, entry in enumerate(_walk_regular_files(root), 1):
+        taken_bytes += entry.info.st_blocks * _ST_BLOCKS_UNIT_BYTES
         if count % FILES_PER_KEEPALIVE == 0:
             yield b" "
     if taken_bytes > available_bytes and (yield from _exceeds_size(root, available_bytes)):
@@ -92,9 +92,9 @@ def _exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, bool]:
     """
     data_bytes = read_bytes = 0
     with closing(_walk_regular_files(root)) as files:
-        for found in files:
-            for piece in _read_data_extents(found):
-                blocks = (piece[at : at + BLOCK_BYTES] for at in range(0, len(piece), BLOCK_BYTES))
+        for entry in files:
+            for piece in _read_data_extents(entry):
+                blocks = (piece[offset : offset + BLOCK_BYTES] for offset in range(0, len(piece), BLOCK_BYTES))
                 data_bytes += sum(len(block) for block in blocks if block != _ZERO_BLOCK)
                 if data_bytes > limit_bytes:
                     return True
@@ -108,27 +108,27 @@ def _walk_regular_files(root: Path) -> Generator[TreeEntry, None, None]:
     """Yield each regular file once, even if it has several hard links."""
     seen: set[tuple[int, int]] = set()
     with closing(walk(root)) as tree:
-        for found in tree:
-            key = found.info.st_dev, found.info.st_ino
-            if stat.S_ISREG(found.info.st_mode) and key not in seen:
-                if found.info.st_nlink > 1:
+        for entry in tree:
+            key = entry.info.st_dev, entry.info.st_ino
+            if stat.S_ISREG(entry.info.st_mode) and key not in seen:
+                if entry.info.st_nlink > 1:
                     seen.add(key)
-                yield found
+                yield entry
 
 
 def _read_data_extents(entry: TreeEntry) -> Iterator[bytes]:
     """Yield a file's contents, skipping large holes. Each piece starts at a block boundary."""
     with open(entry.fd_path, "rb", buffering=0) as opened:
-        at = 0
+        offset = 0
         while True:
             try:
-                at = max(at, os.lseek(opened.fileno(), at, os.SEEK_DATA) // BLOCK_BYTES * BLOCK_BYTES)
+                offset = max(offset, os.lseek(opened.fileno(), offset, os.SEEK_DATA) // BLOCK_BYTES * BLOCK_BYTES)
             except OSError as error:
                 if error.errno == errno.ENXIO:  # no more data follows
                     return
                 raise
-            piece = os.pread(opened.fileno(), _READ_CHUNK_BYTES, at)
+            piece = os.pread(opened.fileno(), _READ_CHUNK_BYTES, offset)
             yield piece
             if len(piece) < _READ_CHUNK_BYTES:
                 return
-            at += _READ_CHUNK_BYTES
+            offset += _READ_CHUNK_BYTES

@@ -107,41 +107,51 @@ def scan(
     When all volumes are scanned, a volume that cannot be read is reported as UNREADABLE, so that it does not block the
     scan of the remaining volumes.
     """
-    found: list[VolumeDirectory] = []
-    listed = sorted(storage.list_volumes(), key=lambda one: one.name)
-    for one in listed:
-        if volumes is not None and one.name not in volumes and rules.parse_quarantine_name(one.name) not in volumes:
+    results: list[VolumeDirectory] = []
+    listed = sorted(storage.list_volumes(), key=lambda volume: volume.name)
+    for engine_volume in listed:
+        if (
+            volumes is not None
+            and engine_volume.name not in volumes
+            and rules.parse_quarantine_name(engine_volume.name) not in volumes
+        ):
             continue
-        if one.is_opaque:
-            if volumes is not None or not one.is_anonymous:
-                found.append(VolumeDirectory(one.name, VolumeMarker(DirectoryRole.OPAQUE)))
+        if engine_volume.is_opaque:
+            if volumes is not None or not engine_volume.is_anonymous:
+                results.append(VolumeDirectory(engine_volume.name, VolumeMarker(DirectoryRole.OPAQUE)))
             continue
-        folder = _VolumeFolder(storage, one.name)
+        folder = _VolumeFolder(storage, engine_volume.name)
         try:
-            if one.is_anonymous and volumes is None and not _has_marked_data(storage, one):
+            if engine_volume.is_anonymous and volumes is None and not _has_marked_data(storage, engine_volume):
                 continue
-            with storage.lock(one.name):
+            with storage.lock(engine_volume.name):
                 directories = folder.scan(cache)
             # Not under the lock: walking a large tree would hold up moves and task starts.
-            found += [
-                folder.measure(it, cache, is_requested=it.volume in volumes_to_measure, is_quick=is_quick)
-                for it in directories
+            results += [
+                folder.measure(directory, cache, is_requested=directory.volume in volumes_to_measure, is_quick=is_quick)
+                for directory in directories
             ]
         except FileNotFoundError:
-            if storage.find_volume(one.name) is not None:
+            if storage.find_volume(engine_volume.name) is not None:
                 raise
         except OSError:
             if volumes is not None:
                 raise
-            origin = rules.parse_quarantine_name(one.name)
-            found.append(
-                VolumeDirectory(origin or one.name, VolumeMarker(DirectoryRole.UNREADABLE), one.name if origin else "")
+            origin = rules.parse_quarantine_name(engine_volume.name)
+            results.append(
+                VolumeDirectory(
+                    origin or engine_volume.name,
+                    VolumeMarker(DirectoryRole.UNREADABLE),
+                    engine_volume.name if origin else "",
+                )
             )
     if cache is not None and volumes is None:
-        present = {(one.set_aside_as or one.volume, _get_directory_name(one)) for one in found}
-        cache.measurements = {key: entry for key, entry in list(cache.measurements.items()) if key in present}
-        cache.writes = {volume: entry for volume, entry in list(cache.writes.items()) if (volume, DATA) in present}
-    return tuple(one for one in found if volumes is None or one.volume in volumes)
+        live_keys = {
+            (directory.set_aside_as or directory.volume, _get_directory_name(directory)) for directory in results
+        }
+        cache.measurements = {key: entry for key, entry in list(cache.measurements.items()) if key in live_keys}
+        cache.writes = {volume: entry for volume, entry in list(cache.writes.items()) if (volume, DATA) in live_keys}
+    return tuple(directory for directory in results if volumes is None or directory.volume in volumes)
 
 
 def check_send_source(storage: VolumeStorage, volume: str, generation: Generation | None, successor: str = "") -> None:
@@ -308,14 +318,14 @@ def finish_replica(
     # The name promises a complete replica, and nothing has synced the hard links to the previous one.
     storage.flush(volume)
     with storage.lock(volume):
-        older = [one for one in folder.list_replicas() if one.marker.snapshot != snapshot]
+        older = [replica for replica in folder.list_replicas() if replica.marker.snapshot != snapshot]
         rotation = rules.plan_replica_rotation(older, generation, base, keeps_generations=keeps_generations)
         # Quarantine before the new replica gets its name, or a later round would mistake one without a generation for
         # its predecessor.
         for old in rotation.set_aside:
             folder.quarantine(REPLICA_PREFIX + old, f"{volume}.lost-{quarantine_date}")
         marker = VolumeMarker(DirectoryRole.REPLICA, generation, snapshot=snapshot, snapshot_at=snapshot_at)
-        stored = StoredMarker(marker, sequence=1 + max((one.sequence for one in older), default=0))
+        stored = StoredMarker(marker, sequence=1 + max((replica.sequence for replica in older), default=0))
         # A round is repeated as a whole if another volume of its group did not finish.
         folder.move_to_trash(REPLICA_PREFIX + snapshot)
         folder.move(PARTIAL_REPLICA, folder, REPLICA_PREFIX + snapshot, stored if keeps_generations else None)
@@ -346,7 +356,7 @@ def list_replicas(storage: VolumeStorage, volume: str) -> list[VolumeMarker]:
     if (folder := _open_volume_folder(storage, volume)) is None:
         return []
     with storage.lock(volume):
-        return [one.marker for one in folder.list_replicas()]
+        return [replica.marker for replica in folder.list_replicas()]
 
 
 def install_replicas(
@@ -390,7 +400,11 @@ def quarantine_volume(storage: VolumeStorage, volume: str, name: str, token: str
                 folder.create_data()
                 return name
     # The request may be a retry whose first reply was lost.
-    earlier = [one.set_aside_as for one in scan(storage, volumes=[volume]) if one.set_aside_as and one.token == token]
+    earlier = [
+        directory.set_aside_as
+        for directory in scan(storage, volumes=[volume])
+        if directory.set_aside_as and directory.token == token
+    ]
     return earlier[-1] if token and earlier else ""
 
 
@@ -406,15 +420,17 @@ def promote(
     committed to the store.
     """
     directories = scan(storage, volumes=[volume])
-    if any(rules.is_same_or_newer(one.marker.generation, generation.token) for one in directories):
+    if any(rules.is_same_or_newer(directory.marker.generation, generation.token) for directory in directories):
         return
-    chosen = next((one for one in directories if one.location == promotion.location), None)
+    chosen = next((directory for directory in directories if directory.location == promotion.location), None)
     is_existing = promotion.source in (PromotionSource.UNMARKED, PromotionSource.DIRECTORY)
     if is_existing and chosen is None:
         raise VolumeError(f"{_describe_directory(volume, promotion.location)} is not on this node")
     if not is_existing or promotion.location:
-        found = storage.find_volume(volume) or storage.create_volume(volume, labels)
-        if found.is_opaque and (promotion.source is PromotionSource.NEW or (not is_existing and chosen is None)):
+        engine_volume = storage.find_volume(volume) or storage.create_volume(volume, labels)
+        if engine_volume.is_opaque and (
+            promotion.source is PromotionSource.NEW or (not is_existing and chosen is None)
+        ):
             return
     folder, primary = (
         _require_volume_folder(storage, volume),
@@ -443,7 +459,7 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
     """Delete one directory of a volume, provided that the directory's generation has the token `token`. Succeed if the
     directory no longer exists.
     """
-    chosen = next((one for one in scan(storage, volumes=[volume]) if one.location == location), None)
+    chosen = next((directory for directory in scan(storage, volumes=[volume]) if directory.location == location), None)
     if chosen is None:
         return
     folder, name = _require_volume_folder(storage, chosen.set_aside_as or volume), _get_directory_name(chosen)
@@ -467,13 +483,13 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
 
 
 def _open_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder | None:
-    found = storage.find_volume(volume)
-    if found is not None and found.is_opaque:
+    engine_volume = storage.find_volume(volume)
+    if engine_volume is not None and engine_volume.is_opaque:
         raise VolumeError(
             f"this daemon cannot change the files of volume {volume}: the daemon must run as root on the engine's "
             "host, and the volume must have no driver or options"
         )
-    return None if found is None else _VolumeFolder(storage, volume)
+    return None if engine_volume is None else _VolumeFolder(storage, volume)
 
 
 def _require_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder:
@@ -534,15 +550,15 @@ class _VolumeFolder:
         """Return the markers of the replicas, oldest first."""
         names = sorted(name for name in self._storage.list_names(self.volume) if name.startswith(REPLICA_PREFIX))
         names.sort(key=lambda name: self._storage.read_rename_time_ns(self.volume, name))
-        return sorted(map(self.read_replica, names), key=lambda one: one.sequence)
+        return sorted(map(self.read_replica, names), key=lambda replica: replica.sequence)
 
     def scan(self, cache: ScanCache | None) -> list[VolumeDirectory]:
         """Return the mounted path, if it exists, and the replicas."""
-        found = [self._scan_data(cache)] if self.has(DATA) else []
+        directories = [self._scan_data(cache)] if self.has(DATA) else []
         for replica in self.list_replicas():
             is_empty = self._storage.is_empty(self.volume, REPLICA_PREFIX + replica.marker.snapshot)
-            found.append(VolumeDirectory(self.volume, replica.marker, is_empty=is_empty))
-        return found
+            directories.append(VolumeDirectory(self.volume, replica.marker, is_empty=is_empty))
+        return directories
 
     def _scan_data(self, cache: ScanCache | None) -> VolumeDirectory:
         stored, is_empty = self.read_marker(DATA), self._storage.is_empty(self.volume, DATA)
@@ -558,10 +574,10 @@ class _VolumeFolder:
         """Return the name of the volume from which `_data` was quarantined, or an empty string if it is this volume's
         own data.
         """
-        stored, named = self.read_marker(DATA), rules.parse_quarantine_name(self.volume)
+        stored, origin_from_name = self.read_marker(DATA), rules.parse_quarantine_name(self.volume)
         if stored is None:
-            return named if named and not self._storage.is_empty(self.volume, DATA) else ""
-        return stored.origin or (named if stored.is_protected and not stored.token else "")
+            return origin_from_name if origin_from_name and not self._storage.is_empty(self.volume, DATA) else ""
+        return stored.origin or (origin_from_name if stored.is_protected and not stored.token else "")
 
     def _is_replaceable(self, cache: ScanCache | None = None, transfer_token: str = "") -> bool:
         """Return True if a note (a metadata file) allows a volume move to replace `_data`, and `_data` has not been
@@ -581,18 +597,18 @@ class _VolumeFolder:
         self, directory: VolumeDirectory, cache: ScanCache | None, *, is_requested: bool, is_quick: bool
     ) -> VolumeDirectory:
         """Return the directory record with its size and last write time filled in, if `scan` needs those values."""
-        name, known = _get_directory_name(directory), {} if cache is None else cache.measurements
+        name, measurements = _get_directory_name(directory), {} if cache is None else cache.measurements
         is_live = directory.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNMARKED)
         if not is_requested and (cache is None or is_live):
-            known.pop((self.volume, name), None)  # the next request must measure again
+            measurements.pop((self.volume, name), None)  # the next request must measure again
             return directory
         stamp = directory, self._storage.read_note(self.volume, get_marker_name(name))
-        entry = known.get((self.volume, name))
+        entry = measurements.get((self.volume, name))
         if entry is None or entry[0] != stamp:
             if is_quick:
                 return directory
             try:
-                entry = known[self.volume, name] = stamp, self._storage.measure(self.volume, name)
+                entry = measurements[self.volume, name] = stamp, self._storage.measure(self.volume, name)
             except OSError:
                 return directory  # it was moved or deleted just now, or has a file that this process cannot read
         return evolve(directory, size_bytes=entry[1].size_bytes, written_at=entry[1].written_at)

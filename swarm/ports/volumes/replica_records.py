@@ -153,12 +153,12 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
     Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` after
     `limit_s` seconds.
     """
-    until, found = time.monotonic() + limit_s, list[HeldSnapshot]()
+    until, snapshots = time.monotonic() + limit_s, list[HeldSnapshot]()
     try:
         for sender in senders:
             spool: IO[bytes] = TemporaryFile(dir=folder)  # noqa: SIM115 - `HeldSnapshot` closes it
             rest = sender.generate_chunks(sender.number, is_snapshot=True)
-            found.append(HeldSnapshot(spool, rest))
+            snapshots.append(HeldSnapshot(spool, rest))
             # An empty chunk marks the point from which the rest of the pass no longer depends on the live files.
             while part := next(rest):
                 spool.write(part)
@@ -169,15 +169,15 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
                     )
             spool.seek(0)
     except BaseException:
-        discard_snapshots(found)
+        discard_snapshots(snapshots)
         raise
-    return found
+    return snapshots
 
 
 def discard_snapshots(snapshots: Iterable[HeldSnapshot]) -> None:
     """Release snapshots that will not be sent."""
-    for one in snapshots:
-        one.close()
+    for snapshot in snapshots:
+        snapshot.close()
 
 
 def record_paused_containers(record: Path, containers: Sequence[str]) -> None:
@@ -191,6 +191,6 @@ def record_paused_containers(record: Path, containers: Sequence[str]) -> None:
 def read_paused_containers(record: Path) -> list[str]:
     """Return the most recently recorded list of paused containers."""
     try:
-        return [str(one) for one in json.loads(record.read_bytes())]
+        return [str(container) for container in json.loads(record.read_bytes())]
     except (FileNotFoundError, ValueError):
         return []  # only a power loss corrupts the record, and that has stopped the containers too

@@ -129,14 +129,14 @@ class TreeSender:
         yielded, but may be modified after that. If `is_at_rest` is true, the directory must not be modified until the
         pass ends.
         """
-        known = self._files if receiver_pass == self.number else None
+        receiver_files = self._files if receiver_pass == self.number else None
         # Forget the receiver's state until the pass completes, so that an interrupted pass forces a full copy.
         self._files, self.sent = None, 0
-        number, work = time.time_ns(), _SendPass(self, known or {}, is_snapshot, is_snapshot or is_at_rest)
-        work.out += _encode_line({"base": 0 if known is None else receiver_pass, "number": number})
+        number, work = time.time_ns(), _SendPass(self, receiver_files or {}, is_snapshot, is_snapshot or is_at_rest)
+        work.out += _encode_line({"base": 0 if receiver_files is None else receiver_pass, "number": number})
         with closing(work), closing(walk(self.root)) as tree:
-            for found in tree:
-                yield from work.send(found)
+            for entry in tree:
+                yield from work.send(entry)
                 yield from work.flush_if_due()
             if is_snapshot:
                 yield work.take_chunk()
@@ -238,12 +238,12 @@ class _SendPass:
         # Only the last block may be short, even if the file is growing, because a digest's index implies its offset.
         while size % _READ_CHUNK_BYTES == 0 and (data := memoryview(file.read(_READ_CHUNK_BYTES))):
             runs: list[list[int]] = []
-            for at in range(0, len(data), BLOCK_BYTES):
-                digest = digest_of(data[at : at + BLOCK_BYTES])
+            for offset in range(0, len(data), BLOCK_BYTES):
+                digest = digest_of(data[offset : offset + BLOCK_BYTES])
                 if digest != (old_digests[len(digests) : len(digests) + BLOCK_DIGEST_BYTES] or _ZERO_BLOCK_DIGEST):
-                    if not runs or runs[-1][1] != at:
-                        runs.append([at, at])
-                    runs[-1][1] = min(at + BLOCK_BYTES, len(data))
+                    if not runs or runs[-1][1] != offset:
+                        runs.append([offset, offset])
+                    runs[-1][1] = min(offset + BLOCK_BYTES, len(data))
                 digests += digest
             for start, end in runs:
                 self.out += _encode_line({"at": size + start, "bytes": end - start})
@@ -271,9 +271,9 @@ class _SendPass:
 
     def take_chunk(self) -> bytes:
         """Return and clear the buffered output. The result is never empty: a single space serves as a keepalive."""
-        found, self._read_bytes = bytes(self.out) or b" ", 0
+        chunk, self._read_bytes = bytes(self.out) or b" ", 0
         self.out.clear()
-        return found
+        return chunk
 
     def close(self) -> None:
         """Close the reflinked files."""

@@ -60,12 +60,12 @@ def walk(root: Path) -> Generator[TreeEntry, None, None]:
     name: str | None = "."
     with closing(DirectoryStack(root)) as stack:
         while name is not None:
-            found = TreeEntry(name, os.fstat(stack.descriptor), stack.descriptor)
-            yield found
+            entry = TreeEntry(name, os.fstat(stack.descriptor), stack.descriptor)
+            yield entry
             entries: list[str] = []
-            if stat.S_ISDIR(found.info.st_mode):
+            if stat.S_ISDIR(entry.info.st_mode):
                 with suppress(FileNotFoundError):
-                    entries = sorted(os.listdir(found.fd_path))
+                    entries = sorted(os.listdir(entry.fd_path))
             levels.append((len(name) + 1 if levels else 0, iter(entries)))
             name = _open_next_entry(stack, levels, name)
 
@@ -91,12 +91,12 @@ def create_reflink(file: IO[bytes], folder: Path) -> IO[bytes] | None:
     support reflinks.
     """
     try:
-        made = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
+        clone = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
     except OSError:
         return None
-    if _try_reflink(file, made):
-        return made
-    made.close()
+    if _try_reflink(file, clone):
+        return clone
+    clone.close()
     return None
 
 
@@ -110,8 +110,8 @@ def _try_reflink(source: IO[bytes], target: IO[bytes]) -> bool:
 
 def break_hard_link(path: Path) -> None:
     """Replace a hard-linked file with an independent copy at this path. Holes are preserved."""
-    own, zeros = find_unused_path(path), bytes(_SPARSE_CHUNK_BYTES)
-    with path.open("rb") as source, own.open("xb") as target:
+    copy_path, zeros = find_unused_path(path), bytes(_SPARSE_CHUNK_BYTES)
+    with path.open("rb") as source, copy_path.open("xb") as target:
         if not _try_reflink(source, target):
             while data := source.read(_SPARSE_CHUNK_BYTES):
                 if data == zeros:
@@ -119,15 +119,15 @@ def break_hard_link(path: Path) -> None:
                 else:
                     target.write(data)
             target.truncate()
-    own.replace(path)
+    copy_path.replace(path)
 
 
 def find_unused_path(path: Path) -> Path:
     """Return an unused path in the same directory as this one."""
-    found = path.with_name(path.name[:50] + ".part")
-    while os.path.lexists(found):
-        found = found.with_name(found.name + "_")
-    return found
+    candidate = path.with_name(path.name[:50] + ".part")
+    while os.path.lexists(candidate):
+        candidate = candidate.with_name(candidate.name + "_")
+    return candidate
 
 
 def fsync_path(path: Path) -> None:
@@ -202,16 +202,16 @@ def read_attributes(path: Path | str, *, follow_symlinks: bool) -> dict[str, str
         if error.errno != errno.ENOTSUP:
             raise
         return {}
-    found = {}
+    attributes = {}
     for name in names:
         if name.startswith(_LOCAL_ATTRIBUTE_PREFIXES):
             continue
         try:
-            found[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow_symlinks)).decode()
+            attributes[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow_symlinks)).decode()
         except OSError as error:
             if error.errno != errno.ENODATA:  # ENODATA means that the attribute was just removed
                 raise
-    return found
+    return attributes
 
 
 def set_attributes(path: Path, attributes: dict[str, str]) -> bool:
@@ -219,14 +219,14 @@ def set_attributes(path: Path, attributes: dict[str, str]) -> bool:
 
     Raises an `OSError` that names the attribute if this file system cannot store it, unless it is only a storage hint.
     """
-    present = read_attributes(path, follow_symlinks=False)
+    current = read_attributes(path, follow_symlinks=False)
     # A hint that only the target has was inherited from a directory that its administrator configured.
-    obsolete = [name for name in present if name not in attributes and not name.startswith(_HINT_ATTRIBUTE_PREFIXES)]
+    obsolete = [name for name in current if name not in attributes and not name.startswith(_HINT_ATTRIBUTE_PREFIXES)]
     for name in obsolete:
         os.removexattr(path, name, follow_symlinks=False)
     has_changed = bool(obsolete)
     for name, value in attributes.items():
-        if present.get(name) == value or name.startswith(
+        if current.get(name) == value or name.startswith(
             _LOCAL_ATTRIBUTE_PREFIXES
         ):  # older nodes send the local ones, too
             continue

@@ -100,12 +100,12 @@ def _iter_manifest_values(root: Path) -> Iterator[object]:
     of file data.
     """
     with closing(walk(root)) as tree:
-        for found in tree:
-            if not stat.S_ISREG(found.info.st_mode):
+        for entry in tree:
+            if not stat.S_ISREG(entry.info.st_mode):
                 yield None  # every pass sends directories and symbolic links anyway
                 continue
-            yield os.fsencode(found.name), found.info.st_ino, _digest_metadata(found)
-            with open(found.fd_path, "rb") as opened:
+            yield os.fsencode(entry.name), entry.info.st_ino, _digest_metadata(entry)
+            with open(entry.fd_path, "rb") as opened:
                 yield from _read_digests(opened)
 
 
@@ -188,14 +188,16 @@ def _collect_identical_files(
     # too, the pass links the others to it.
     kept_inodes: set[int] = set()
     with closing(walk(root)) as tree:
-        for found in tree:
+        for local_file in tree:
             yield
-            entry = manifest.get(found.name)
-            if entry is None or entry.inode in kept_inodes or not stat.S_ISREG(found.info.st_mode):
+            entry = manifest.get(local_file.name)
+            if entry is None or entry.inode in kept_inodes or not stat.S_ISREG(local_file.info.st_mode):
                 continue
-            if stamp := (yield from _compare_file(found, entry)):
+            if stamp := (yield from _compare_file(local_file, entry)):
                 kept_inodes.add(entry.inode)
-                identical[found.name] = SentFile(found.info.st_ino, stamp, bytes(manifest.pop(found.name).digests))
+                identical[local_file.name] = SentFile(
+                    local_file.info.st_ino, stamp, bytes(manifest.pop(local_file.name).digests)
+                )
 
 
 def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None, None, tuple[int, ...]]:
@@ -208,13 +210,13 @@ def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None,
         # The metadata must match too. The receiver would otherwise set it on an inode that it shares with the previous replica.
         if not stamp or _digest_metadata(local_file) != entry.metadata_digest:
             return ()
-        at = 0
+        offset = 0
         for digests in _read_digests(opened):
-            if digests != entry.digests[at : at + len(digests)]:
+            if digests != entry.digests[offset : offset + len(digests)]:
                 return ()
-            at += len(digests)
+            offset += len(digests)
             yield
-        return stamp if at == len(entry.digests) else ()
+        return stamp if offset == len(entry.digests) else ()
 
 
 def punch_holes(root: Path) -> None:
@@ -223,33 +225,33 @@ def punch_holes(root: Path) -> None:
     This restores holes that were filled in two ways: a copy pass writes zeros where the source now has a hole, and
     breaking a hard link fills the file's small holes.
     """
-    names = Counter(found.info.st_ino for found in walk(root))
+    names = Counter(entry.info.st_ino for entry in walk(root))
     with closing(walk(root)) as tree:
-        for found in tree:
-            info, path = found.info, root / found.name
+        for entry in tree:
+            info, path = entry.info, root / entry.name
             if stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink:
                 attributes = tree_files.read_attributes(path, follow_symlinks=False)
                 # Without root, a read-only file keeps its zeros.
-                with suppress(PermissionError), open(found.fd_path, "r+b") as opened:
+                with suppress(PermissionError), open(entry.fd_path, "r+b") as opened:
                     _punch_holes_in_file(opened)
                 # Like a write, fallocate sets the time and clears the file's capabilities.
                 tree_files.set_metadata(path, (info.st_uid, info.st_gid), info.st_mode, info.st_mtime_ns, attributes)
 
 
 def _punch_holes_in_file(file: IO[bytes]) -> None:
-    libc, at = ctypes.CDLL(None), 0
+    libc, offset = ctypes.CDLL(None), 0
     for is_zero, run in groupby(iter(lambda: file.read(BLOCK_BYTES), b""), _ZERO_BLOCK.__eq__):
         size = sum(map(len, run))
         if is_zero:
             # The result is ignored: where the file system cannot punch holes, the zeros stay, and the content is the same.
-            libc.fallocate(file.fileno(), _PUNCH_HOLE_FLAGS, ctypes.c_int64(at), ctypes.c_int64(size))
-        at += size
+            libc.fallocate(file.fileno(), _PUNCH_HOLE_FLAGS, ctypes.c_int64(offset), ctypes.c_int64(size))
+        offset += size
 
 
 def _read_digests(file: IO[bytes]) -> Iterator[bytes]:
     """Yield the block digests of a file, one read at a time."""
     while data := memoryview(file.read(_READ_CHUNK_BYTES)):
-        yield b"".join(digest_of(data[at : at + BLOCK_BYTES]) for at in range(0, len(data), BLOCK_BYTES))
+        yield b"".join(digest_of(data[offset : offset + BLOCK_BYTES]) for offset in range(0, len(data), BLOCK_BYTES))
 
 
 def _digest_metadata(entry: TreeEntry) -> bytes:

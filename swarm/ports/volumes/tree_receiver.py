@@ -52,25 +52,25 @@ class TreeReceiver:
     def write(self, data: bytes) -> None:
         """Process the next bytes of a copy pass. Raises `TreeCopyError` or `OSError`."""
         self._rest += data
-        at = 0
+        offset = 0
         while not self.is_whole:
             if self._block is not None:
                 size = self._block["bytes"]
-                if len(self._rest) - at < size:
+                if len(self._rest) - offset < size:
                     break
                 assert self._file is not None, "a block must belong to an open file"
-                os.pwrite(self._file.fileno(), self._rest[at : at + size], self._block["at"])
+                os.pwrite(self._file.fileno(), self._rest[offset : offset + size], self._block["at"])
                 self._changed[self._path] = None
-                self._block, at = None, at + size
+                self._block, offset = None, offset + size
                 continue
-            end = self._rest.find(b"\n", at)
+            end = self._rest.find(b"\n", offset)
             if end < 0:
-                if len(self._rest) - at > LINE_BYTES_MAX:
+                if len(self._rest) - offset > LINE_BYTES_MAX:
                     raise TreeCopyError("the other node sent a line that is too long")
                 break
-            self._apply_entry(parse_entry(self._rest[at:end], is_first=not self._next))
-            at = end + 1
-        del self._rest[:at]
+            self._apply_entry(parse_entry(self._rest[offset:end], is_first=not self._next))
+            offset = end + 1
+        del self._rest[:offset]
 
     def close(self) -> None:
         """Close the file that is being written."""
@@ -158,26 +158,26 @@ class TreeReceiver:
 
     def _create_hard_link(self, original_name: str, path: Path) -> None:
         """Create an additional hard link to a file of this pass."""
-        place = self.root / original_name
-        if original_name not in self._named or place.is_symlink() or not place.is_file():
+        original = self.root / original_name
+        if original_name not in self._named or original.is_symlink() or not original.is_file():
             raise TreeCopyError("the target of a hard link is missing")
-        if path.is_symlink() or not path.is_file() or not path.samefile(place):
+        if path.is_symlink() or not path.is_file() or not path.samefile(original):
             self._remove_path(path)
-            os.link(place, path)
+            os.link(original, path)
 
     def _rename(self, old_name: str, path: Path) -> None:
         """Rename a file from the previous pass."""
-        place = self.root / old_name
+        old_path = self.root / old_name
         # `is_dir` comes first because `resolve` recurses on chains of links, and raises `RuntimeError` for a loop.
-        if place.parent.is_dir() and not place.parent.resolve().is_relative_to(self.root):
+        if old_path.parent.is_dir() and not old_path.parent.resolve().is_relative_to(self.root):
             raise TreeCopyError("a received path points outside the target directory")
-        if old_name in self._named or not place.is_file():
+        if old_name in self._named or not old_path.is_file():
             raise TreeCopyError("a file from an earlier copy pass is missing")
         beside = tree_files.find_unused_path(path)
-        place.replace(beside)
+        old_path.replace(beside)
         remove(path)  # a directory may be in the way
         beside.replace(path)
-        self._changed |= dict.fromkeys((place.parent, path.parent))
+        self._changed |= dict.fromkeys((old_path.parent, path.parent))
 
     def _finish_pass(self) -> None:
         """Remove obsolete entries, set owners, modes and times (directories last), and flush the changes."""
@@ -185,9 +185,9 @@ class TreeReceiver:
             raise TreeCopyError("the copy pass ended without an entry for the root directory")
         # Only the top of each obsolete subtree is listed: the paths below it may be too long to use.
         obsolete = [
-            found.name
-            for found in walk(self.root)
-            if found.name not in self._named and (os.path.dirname(found.name) or ".") in self._named
+            entry.name
+            for entry in walk(self.root)
+            if entry.name not in self._named and (os.path.dirname(entry.name) or ".") in self._named
         ]
         for name in obsolete:
             self._remove_path(self.root / name)

@@ -129,7 +129,7 @@ class BlobExchange:
             return HttpRejection(409, "the other node is also waiting for the blob")
         receivers = self._receivers.setdefault(digest, {})
         unreachable = request.get_query_value("without").split(",")
-        relays = [each for each in receivers if each != requester and each not in unreachable]
+        relays = [receiver for receiver in receivers if receiver != requester and receiver not in unreachable]
         # `final` means that the requester has already followed the redirects without success.
         if relays and blob.size > SMALL_BLOB_BYTES_MAX and request.get_query_value("final") != "1":
             return json_response(self._shuffle_addresses(relays), 303)
@@ -234,7 +234,7 @@ class BlobExchange:
                 if response.status == 301:
                     raise ImageRecompressed(str(json.loads(body)))
                 if response.status == 303:
-                    return [str(each) for each in json.loads(body)]
+                    return [str(address) for address in json.loads(body)]
                 raise BlobError(parse_error_message(body, "the other node refused the request"))
             assert not isinstance(response.body, bytes), "expected a streamed response body"
             async with aclosing(response.body) as chunks:

@@ -74,7 +74,10 @@ class ImageCatalog:
             # A damaged file counts as empty: its images can be shared or fetched again.
             with suppress(ValueError, TypeError, LookupError):
                 saved = json.loads(disk.read_bytes(self._path))
-                entries = [CatalogEntry(**{_FIELD_BY_JSON_KEY.get(key, key): one[key] for key in one}) for one in saved]
+                entries = [
+                    CatalogEntry(**{_FIELD_BY_JSON_KEY.get(key, key): fields[key] for key in fields})
+                    for fields in saved
+                ]
                 self._entries = {entry.digest: entry for entry in entries}
 
     @property
@@ -85,7 +88,9 @@ class ImageCatalog:
     def find(self, digest: str) -> CatalogEntry | None:
         """Return the entry whose digest or local digest matches, or None."""
         entry = self._entries.get(digest)
-        return entry or next((one for one in self._entries.values() if digest and one.local_digest == digest), None)
+        return entry or next(
+            (candidate for candidate in self._entries.values() if digest and candidate.local_digest == digest), None
+        )
 
     def put(self, entry: CatalogEntry) -> None:
         """Add or update an entry. An existing entry keeps its name, and an image that belongs to a user is never marked
@@ -107,19 +112,19 @@ class ImageCatalog:
 
     def keep_only(self, immutable_names: Mapping[str, str]) -> None:
         """Remove the entries for images that are no longer in the engine under their immutable name."""
-        gone = [
+        stale_digests = [
             digest
-            for digest, one in self._entries.items()
-            if add_default_tag(one.immutable_name) not in immutable_names
+            for digest, entry in self._entries.items()
+            if add_default_tag(entry.immutable_name) not in immutable_names
         ]
-        for digest in gone:
+        for digest in stale_digests:
             del self._entries[digest]
-        if gone:
+        if stale_digests:
             self._save()
 
     def find_layer_size(self, digest: str) -> int | None:
         """Return the size of a layer of any cataloged image, or None if no image has that layer."""
-        return next((one.layers[digest] for one in self._entries.values() if digest in one.layers), None)
+        return next((entry.layers[digest] for entry in self._entries.values() if digest in entry.layers), None)
 
     def _save(self) -> None:
         saved = [

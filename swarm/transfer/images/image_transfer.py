@@ -112,7 +112,7 @@ class ImageTransfer:
     async def find_provenance(self, name: str) -> ImageProvenance:
         """Return where a local image came from. Raises `ImageNotFound` or `EngineError`."""
         description = await self._inspect_image(name)
-        digests = tuple([str(each).rpartition("@")[2] for each in description.get("RepoDigests") or ()])
+        digests = tuple([str(reference).rpartition("@")[2] for reference in description.get("RepoDigests") or ()])
         shared = await self._find_shared_image(str(description["Id"]))
         is_built: bool | None = False
         if not digests or (description.get("Identity") or {}).get("Build"):
@@ -258,7 +258,7 @@ class ImageTransfer:
         blob = await self.get_blob(digest)
         assert blob is not None, "the manifest must have recorded sources"
         manifest = json.loads(await blob.read_all())
-        sizes = {str(each["digest"]): int(each["size"]) for each in _list_descriptors(manifest)}
+        sizes = {str(descriptor["digest"]): int(descriptor["size"]) for descriptor in _list_descriptors(manifest)}
         self._sources.update(dict.fromkeys(sizes, sources))
         for child in manifest.get("manifests") or ():
             with suppress(BlobError):  # an index may list platforms that the holder does not have either
@@ -287,7 +287,7 @@ class ImageTransfer:
             if isinstance(error, ImageRecompressed):
                 raise error
             if error is not None:
-                received = sum(self._blobs.get_received_bytes(each) for each in layers)
+                received = sum(self._blobs.get_received_bytes(layer) for layer in layers)
                 prefix = (
                     f"received {format_megabytes(received)} of {format_megabytes(sum(layers.values()))}; "
                     if received
@@ -326,8 +326,8 @@ class ImageTransfer:
         if await self._engine.is_image_used(entry.id):
             return False
         if entry.is_fetched:
-            named = await self._engine.inspect_image(entry.name)
-            if named is not None and named["Id"] == entry.id:
+            image = await self._engine.inspect_image(entry.name)
+            if image is not None and image["Id"] == entry.id:
                 await self._engine.remove_image(entry.name)
         if not await self._engine.remove_image(entry.immutable_name):
             return False
@@ -337,7 +337,9 @@ class ImageTransfer:
     def mark_used(self, digests: Sequence[str]) -> None:
         """Record that these images are needed now."""
         now = self._clock.now()
-        self._catalog.put_all([evolve(one, used_at=now) for one in map(self._catalog.find, digests) if one is not None])
+        self._catalog.put_all(
+            [evolve(entry, used_at=now) for entry in map(self._catalog.find, digests) if entry is not None]
+        )
 
     async def list_unused(self) -> list[UnusedImage]:
         """Return all local images that no container uses and that are not being pushed."""
@@ -352,8 +354,8 @@ class ImageTransfer:
 
 def _map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
     """Return the sizes of all layers and configurations, by digest."""
-    descriptors = [each for text in manifests.values() for each in _list_descriptors(json.loads(text))]
-    return {str(each["digest"]): int(each["size"]) for each in descriptors}
+    descriptors = [descriptor for text in manifests.values() for descriptor in _list_descriptors(json.loads(text))]
+    return {str(descriptor["digest"]): int(descriptor["size"]) for descriptor in descriptors}
 
 
 def _collect_config_digests(manifests: Mapping[str, str]) -> set[str]:

@@ -92,9 +92,9 @@ class LoopbackRegistry:
         path = request.target.partition("?")[0]
         if path in ("/v2/", "/v2"):
             return json_response({})
-        found = _PULL_PATH_PATTERN.fullmatch(path)
-        if found is not None and request.method in ("GET", "HEAD"):
-            return await self._send_blob(request, found["kind"] == "manifests", found["digest"])
+        match = _PULL_PATH_PATTERN.fullmatch(path)
+        if match is not None and request.method in ("GET", "HEAD"):
+            return await self._send_blob(request, match["kind"] == "manifests", match["digest"])
         if manifest := _MANIFEST_PATH_PATTERN.fullmatch(path):
             return await self._receive_manifest(request, path, manifest["tag"])
         prefix, slash, name = path.partition("/blobs/uploads/")

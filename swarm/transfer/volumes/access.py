@@ -43,11 +43,11 @@ class _BlockingEngine:
         self._engine = engine
 
     def list_volumes(self) -> list[ListedVolume]:
-        return [_parse_volume(one) for one in _call_on_event_loop(self._engine.list_volumes)]
+        return [_parse_volume(volume) for volume in _call_on_event_loop(self._engine.list_volumes)]
 
     def find_volume(self, volume: str) -> ListedVolume | None:
-        found = _call_on_event_loop(lambda: self._engine.inspect_volume(volume))
-        return None if found is None else _parse_volume(found)
+        description = _call_on_event_loop(lambda: self._engine.inspect_volume(volume))
+        return None if description is None else _parse_volume(description)
 
     def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
         return _parse_volume(_call_on_event_loop(lambda: self._engine.create_volume(volume, labels)))

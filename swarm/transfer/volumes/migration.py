@@ -110,7 +110,9 @@ class VolumeMigration:
         move, sender, is_final = outgoing.request, outgoing.sender, request.get_query_value("last") == "1"
         try:
             await self._find_source_directory(name)
-            await self._volumes.run(lambda it: procedures.check_send_source(it, name, move.generation, move.successor))
+            await self._volumes.run(
+                lambda storage: procedures.check_send_source(storage, name, move.generation, move.successor)
+            )
             if is_final:
                 await self._volumes.run(partial(procedures.start_final_pass, volume=name))
             elif move.services is not None and (

@@ -212,7 +212,7 @@ class VolumeReplication:
             replica_records.discard_snapshots(outgoing.saved_changes.values())
             outgoing.saved_changes = {}
             return HttpRejection(PAUSE_TOO_LONG_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
-        tokens = {name: one.token for name, one in outgoing.generations.items() if one is not None}
+        tokens = {name: generation.token for name, generation in outgoing.generations.items() if generation is not None}
         bases = {name: sender.base for name, sender in outgoing.senders.items()}
         return json_response(asdict(_SourceStatus(paused_s, origins, tokens, bases)))
 
@@ -335,7 +335,7 @@ class VolumeReplication:
         one.
         """
         replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
-        is_unprotected = any(one.generation is None for one in replicas)
+        is_unprotected = any(replica.generation is None for replica in replicas)
         if is_unprotected and await threads.run_sync(
             replica_records.has_replica_of_other_origin, directory, host, origin
         ):
@@ -347,7 +347,10 @@ class VolumeReplication:
 
     async def _has_replicas(self, names: Sequence[str], snapshot: str) -> bool:
         def has_all_replicas(storage: VolumeStorage) -> bool:
-            return all(any(one.snapshot == snapshot for one in procedures.list_replicas(storage, it)) for it in names)
+            return all(
+                any(replica.snapshot == snapshot for replica in procedures.list_replicas(storage, name))
+                for name in names
+            )
 
         return await self._volumes.run(has_all_replicas)
 
@@ -395,9 +398,13 @@ class VolumeReplication:
         def free_space(storage: VolumeStorage) -> list[bool]:
             return [
                 procedures.free_replica_space(
-                    storage, volume, one.generation, base=one.base, keeps_generations=one.keeps_generations
+                    storage,
+                    volume,
+                    parameters.generation,
+                    base=parameters.base,
+                    keeps_generations=parameters.keeps_generations,
                 )
-                for volume, one in parameters_by_volume.items()
+                for volume, parameters in parameters_by_volume.items()
             ]
 
         try:

@@ -105,11 +105,11 @@ class LogDatabase:
                 or f"the newest log writes were stored in {TAIL_NAME}, whose format cannot detect lost writes"
             )
         self._hard_state, entries, self._rows = read_rows(db, self._path, self._sealer, self._snapshots.meta.index)
-        found = LogEnd(
+        actual_end = LogEnd(
             self._rows.next_seq - 1, entries[-1].index if entries else 0, self._snapshots.number, boot=boot_id
         )
         is_mark_lost = marker is None and expects_end_marker(db)
-        self._end = compute_end_marker(marker, found, may_have_lost_writes=bool(repair_note) or is_mark_lost)
+        self._end = compute_end_marker(marker, actual_end, may_have_lost_writes=bool(repair_note) or is_mark_lost)
         if self._end_file.write(self._end, flush=True):
             set_expects_end_marker(db)
         if not self._end.gap:
@@ -164,11 +164,11 @@ class LogDatabase:
         because it holds the hard state.
         """
         db = self._require_connection()
-        gone = self._rows.list_compactable(last_discarded_index, COMPACT_BATCH_ROWS)
-        if gone:
-            db.execute("DELETE FROM records WHERE seq <= ?", (gone[-1].seq,))
-            self._rows.drop(len(gone))
-        return len(gone) == COMPACT_BATCH_ROWS
+        rows = self._rows.list_compactable(last_discarded_index, COMPACT_BATCH_ROWS)
+        if rows:
+            db.execute("DELETE FROM records WHERE seq <= ?", (rows[-1].seq,))
+            self._rows.drop(len(rows))
+        return len(rows) == COMPACT_BATCH_ROWS
 
     def use_key(self, data_key: bytes, salt: bytes) -> Index:
         """Encrypt new records with this key. Return the sequence number of the first row that is guaranteed to be

@@ -72,7 +72,7 @@ def unpack_record(data: bytes) -> tuple[HardState, Index, list[Entry]]:
     """
     try:
         term, vote, commit, first, packed = msgpack.unpackb(data)[:5]
-        entries = [Entry(first + at, *_parse_entry_fields(fields)) for at, fields in enumerate(packed)]
+        entries = [Entry(first + offset, *_parse_entry_fields(fields)) for offset, fields in enumerate(packed)]
     except (ValueError, TypeError, KeyError, IndexError, msgpack.UnpackException) as error:
         raise InvalidRecordError(f"the data is not a valid log record: {type(error).__name__}") from None
     numbers = {type(number) for number in (term, vote, commit, first, *[entry.term for entry in entries])}

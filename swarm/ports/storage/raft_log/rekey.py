@@ -29,17 +29,17 @@ def reseal_rows(db: sqlite3.Connection, path: Path, sealer: Sealer, after_seq: i
     of the last row processed, or `end_seq` if no rows are left.
     """
     rows: list[tuple[bytes, int]] = []
-    size, found = 0, db.execute("SELECT * FROM records WHERE seq > ? AND seq < ? ORDER BY seq", (after_seq, end_seq))
-    for seq, first, last, record in found:
-        place = make_row_associated_data(seq, first, last)
+    size, cursor = 0, db.execute("SELECT * FROM records WHERE seq > ? AND seq < ? ORDER BY seq", (after_seq, end_seq))
+    for seq, first, last, record in cursor:
+        associated_data = make_row_associated_data(seq, first, last)
         try:
-            rows.append((sealer.seal(sealer.open(record, place), place), seq))
+            rows.append((sealer.seal(sealer.open(record, associated_data), associated_data), seq))
         except DecryptionError as error:
             raise make_corruption_error(path, f"row {seq}: {error}", "the log's data key cannot be replaced") from None
         size += len(record)
         if len(rows) == REKEY_BATCH_ROWS or size >= REKEY_BATCH_BYTES:
             break
-    found.close()
+    cursor.close()
     with SqliteTransaction(db):
         db.executemany("UPDATE records SET record = ? WHERE seq = ?", rows)
     return rows[-1][1] if rows else end_seq

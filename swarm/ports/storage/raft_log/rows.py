@@ -80,9 +80,9 @@ def read_rows(
     """
     hard_state, rows = HardState(), RowIndex()
     entries: list[Entry] = []
-    for at, (seq, first, last, record) in enumerate(db.execute("SELECT * FROM records ORDER BY seq")):
+    for position, (seq, first, last, record) in enumerate(db.execute("SELECT * FROM records ORDER BY seq")):
         span = f"entries {first} to {last}" if first <= last else "the hard state"
-        if at and seq != rows.next_seq:
+        if position and seq != rows.next_seq:
             raise make_corruption_error(
                 path, f"rows {rows.next_seq} to {seq - 1} are missing", f"entries before index {first} are lost"
             )

@@ -66,10 +66,10 @@ class SnapshotFiles:
     def read_meta(self, db: sqlite3.Connection, sealer: Sealer) -> None:
         """Load the current snapshot's file number and metadata from the database."""
         self.number, self._count, self.meta = 0, 0, SnapshotMeta()
-        found = db.execute("SELECT value FROM meta WHERE key = 'snapshot'").fetchone()
-        if found is not None:
+        row = db.execute("SELECT value FROM meta WHERE key = 'snapshot'").fetchone()
+        if row is not None:
             try:
-                self.number, self._count, meta = msgpack.unpackb(sealer.open(found[0], b"snapshot"))[:3]
+                self.number, self._count, meta = msgpack.unpackb(sealer.open(row[0], b"snapshot"))[:3]
                 self.meta = decode_snapshot_meta(meta)
             except (DecryptionError, BadMessage, ValueError, TypeError) as error:
                 text = f"the snapshot metadata is invalid: {error}"
@@ -98,8 +98,8 @@ class SnapshotFiles:
         self.append(
             file_number,
             (
-                self._sealer.seal(chunk, _make_chunk_associated_data(file_number, at, snapshot.meta, count))
-                for at, chunk in enumerate(chunks, start)
+                self._sealer.seal(chunk, _make_chunk_associated_data(file_number, chunk_index, snapshot.meta, count))
+                for chunk_index, chunk in enumerate(chunks, start)
             ),
         )
 
@@ -147,23 +147,25 @@ class SnapshotFiles:
     def read_chunks(self, snapshot_file: OpenSnapshotFile) -> bool:
         """Read and verify the next group of chunks. Return True if more remain. Raises `LogDamaged`."""
         name = f"the snapshot at index {snapshot_file.meta.index}"
-        for at in range(
+        for chunk_index in range(
             len(snapshot_file.chunks), min(len(snapshot_file.chunks) + SNAPSHOT_CHUNKS_PER_STEP, snapshot_file.count)
         ):
             length = int.from_bytes(snapshot_file.file.read(LENGTH_PREFIX_BYTES), "big")
             record = snapshot_file.file.read(length)
             if not length or len(record) < length:
-                text = f"{name} has {at} of {snapshot_file.count} chunks"
+                text = f"{name} has {chunk_index} of {snapshot_file.count} chunks"
                 raise make_corruption_error(self._log_path, text, "the snapshot cannot be used")
             try:
                 snapshot_file.chunks.append(
                     self._sealer.open(
                         record,
-                        _make_chunk_associated_data(snapshot_file.number, at, snapshot_file.meta, snapshot_file.count),
+                        _make_chunk_associated_data(
+                            snapshot_file.number, chunk_index, snapshot_file.meta, snapshot_file.count
+                        ),
                     )
                 )
             except DecryptionError as error:
-                text = f"chunk {at} of {snapshot_file.count} of {name}: {error}"
+                text = f"chunk {chunk_index} of {snapshot_file.count} of {name}: {error}"
                 raise make_corruption_error(self._log_path, text, "the snapshot cannot be used") from None
         return len(snapshot_file.chunks) < snapshot_file.count
 

@@ -49,8 +49,8 @@ def migrate_tail(
     last: int = db.execute("SELECT coalesce(max(seq), 0) FROM records").fetchone()[0]
     newest = max(rows, default=0)
     if format == FORMAT_WITH_TAIL or newest > last:
-        known = marker or LogEnd()
-        marker = evolve(known, row=max(known.row, newest), gap=known.gap or LogGap.POSSIBLE)
+        old_marker = marker or LogEnd()
+        marker = evolve(old_marker, row=max(old_marker.row, newest), gap=old_marker.gap or LogGap.POSSIBLE)
         end_file.write(marker, flush=True)
     with SqliteTransaction(db):
         insert_rows(db, list(_iter_rows_after(rows, last)))
