@@ -287,7 +287,7 @@ def load_certificates(pem: bytes) -> list[x509.Certificate]:
     if len(pem) > PEM_SIZE_BYTES_MAX:
         raise CertificateError("the certificate bundle is too large")
     try:
-        return [_force_parse(found) for found in x509.load_pem_x509_certificates(pem)]
+        return [_force_parse(certificate) for certificate in x509.load_pem_x509_certificates(pem)]
     except _PARSE_ERRORS as error:
         raise CertificateError(f"the certificate cannot be read: {error}") from None
 

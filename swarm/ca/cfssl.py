@@ -103,10 +103,10 @@ def _encode_request(**fields: Any) -> bytes:
 
 def _extract_certificate(response: bytes) -> bytes:
     try:
-        found = json.loads(response)
-        if found["success"] is True:
-            return normalize_bundle(found["result"]["certificate"].encode("ascii"))
-        reasons = "; ".join(str(error["message"]) for error in found["errors"])
+        document = json.loads(response)
+        if document["success"] is True:
+            return normalize_bundle(document["result"]["certificate"].encode("ascii"))
+        reasons = "; ".join(str(error["message"]) for error in document["errors"])
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise CertificateError("the CA's response is not a CFSSL response") from None
     raise CertificateError(f"the CA refused the request: {reasons[:REASON_LENGTH_MAX]}")

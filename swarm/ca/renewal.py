@@ -45,8 +45,8 @@ def compute_renewal_time(validity: Validity, jitter: float) -> float:
     """Return the time at which to renew. `jitter`, in [0, 1], selects the point between the earliest and the latest time."""
     backdate = min(CERTIFICATE_BACKDATE_S, (validity.not_after - validity.not_before) / 2)
     issued = validity.not_before + backdate
-    life = validity.not_after - issued
-    return issued + life * (RENEWAL_FRACTION_MIN + (RENEWAL_FRACTION_MAX - RENEWAL_FRACTION_MIN) * jitter)
+    lifetime_s = validity.not_after - issued
+    return issued + lifetime_s * (RENEWAL_FRACTION_MIN + (RENEWAL_FRACTION_MAX - RENEWAL_FRACTION_MIN) * jitter)
 
 
 def compute_renewal_delay_s(state: RenewalState, now: float, jitter: float) -> float:

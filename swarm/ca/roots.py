@@ -126,8 +126,8 @@ def _get_subject_key_id(root: x509.Certificate) -> x509.SubjectKeyIdentifier:
     root's key.
     """
     try:
-        found = root.extensions.get_extension_for_oid(ExtensionOID.SUBJECT_KEY_IDENTIFIER).value
-        assert isinstance(found, x509.SubjectKeyIdentifier)
-        return found
+        key_id = root.extensions.get_extension_for_oid(ExtensionOID.SUBJECT_KEY_IDENTIFIER).value
+        assert isinstance(key_id, x509.SubjectKeyIdentifier)
+        return key_id
     except x509.ExtensionNotFound:
         return x509.SubjectKeyIdentifier.from_public_key(root.public_key())

@@ -46,10 +46,10 @@ def sign_certificate(builder: x509.CertificateBuilder, key: AuthorityKey) -> x50
 def build_authority_key_id(root: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     """Return the extension that identifies the root's key. OpenSSL compares it with the root's own key identifier."""
     try:
-        known = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        key_id = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(root.public_key())  # type: ignore[arg-type]  # checked
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known)
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
 
 
 def build_key_usage(*, is_ca: bool) -> x509.KeyUsage:

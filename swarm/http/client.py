@@ -70,13 +70,13 @@ async def read_body(response: Response, limit: int = RESPONSE_BYTES_MAX) -> byte
     """Read and return the whole body of a response. Raises `HttpClientError`."""
     if isinstance(response.body, bytes):
         return response.body
-    whole = bytearray()
+    body = bytearray()
     async for part in response.body:
-        whole += part
-        if len(whole) > limit:
+        body += part
+        if len(body) > limit:
             await response.body.aclose()
             raise HttpClientError(f"the response is longer than {limit} bytes")
-    return bytes(whole)
+    return bytes(body)
 
 
 async def _iter_body(http: h11.Connection, stream: trio.abc.Stream) -> AsyncGenerator[bytes, None]:

@@ -143,9 +143,10 @@ class HttpServerConnection:
             early, _ = self._http.trailing_data
             await answer.run(_HijackedStream(self._stream, early))
             return False
-        whole = isinstance(request, HttpRequest) and await self._skip_body()
+        is_body_consumed = isinstance(request, HttpRequest) and await self._skip_body()
         await self._respond(
-            rejection_to_response(answer) if isinstance(answer, HttpRejection) else answer, close_connection=not whole
+            rejection_to_response(answer) if isinstance(answer, HttpRejection) else answer,
+            close_connection=not is_body_consumed,
         )
         self._pending.discard(self)
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE

@@ -46,7 +46,7 @@ class Routes:
             parts = tuple(route.pattern.split("/"))
             self._routes.setdefault(len(parts), []).append((parts, route))
         for alike in self._routes.values():
-            alike.sort(key=lambda each: [part.startswith("{") for part in each[0]])
+            alike.sort(key=lambda entry: [part.startswith("{") for part in entry[0]])
 
     def find(self, request: HttpRequest) -> RouteMatch | HttpRejection:
         """Return the handler for a request, 404 for an unknown path, or 405 if the path does not support the method."""
@@ -64,19 +64,19 @@ class Routes:
 
 def split_version(path: str) -> tuple[tuple[int, int] | None, str]:
     """Split a path into its version prefix, or None if it has none, and the remaining path."""
-    found = _VERSION_PREFIX_PATTERN.match(path)
-    if found is None:
+    match = _VERSION_PREFIX_PATTERN.match(path)
+    if match is None:
         return None, path
-    return (int(found[1]), int(found[2])), path[found.end() :] or "/"
+    return (int(match[1]), int(match[2])), path[match.end() :] or "/"
 
 
 def _match_pattern(pattern: tuple[str, ...], path_segments: list[str]) -> dict[str, str] | None:
     parameters = {}
-    for wanted, part in zip(pattern, path_segments, strict=True):
-        if wanted.startswith("{"):
+    for expected, part in zip(pattern, path_segments, strict=True):
+        if expected.startswith("{"):
             if not part:
                 return None
-            parameters[wanted[1:-1]] = unquote(part)
-        elif wanted != part:
+            parameters[expected[1:-1]] = unquote(part)
+        elif expected != part:
             return None
     return parameters

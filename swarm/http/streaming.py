@@ -30,9 +30,9 @@ async def send_stream(
     async with trio.open_nursery() as nursery:
         sender = _StreamSender()
         nursery.start_soon(sender.watch, wait_for_hangup)
-        whole = await sender.run(chunks, send)
+        is_complete = await sender.run(chunks, send)
         nursery.cancel_scope.cancel()
-    return whole
+    return is_complete
 
 
 class _StreamSender:

@@ -98,8 +98,10 @@ class Response:
 
     def copy_with_headers(self, *headers: tuple[str, str]) -> Response:
         """Return a copy of the response with additional headers. Existing headers are not replaced."""
-        present = {name.lower() for name, _ in self.headers}
-        return evolve(self, headers=(*self.headers, *(each for each in headers if each[0].lower() not in present)))
+        existing_names = {name.lower() for name, _ in self.headers}
+        return evolve(
+            self, headers=(*self.headers, *(header for header in headers if header[0].lower() not in existing_names))
+        )
 
 
 class HijackedConnection(Protocol):

@@ -82,13 +82,15 @@ def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
             lambda port: (port.published, port.target, port.protocol, port.address, port.name),
         ),
         replace_after_s=None if spec.replace_after_s is None else _round_duration(spec.replace_after_s),
-        after=_sort_unique(map(_canonicalize_dependency, spec.after), lambda one: (one.service, one.condition)),
+        after=_sort_unique(
+            map(_canonicalize_dependency, spec.after), lambda dependency: (dependency.service, dependency.condition)
+        ),
         schedule=_canonicalize_schedule(spec.schedule),
         confinement=None,  # set by the leader, so not part of what the user specifies
         autoscale=spec.autoscale
         and evolve(
             spec.autoscale,
-            metrics=_sort_unique(spec.autoscale.metrics, lambda each: (each.measure, each.source, each.target)),
+            metrics=_sort_unique(spec.autoscale.metrics, lambda metric: (metric.measure, metric.source, metric.target)),
         ),
     )
 
@@ -120,10 +122,10 @@ def canonicalize_for_running_tasks(spec: ServiceSpec) -> ServiceSpec:
 
     These options only control who creates a volume, and whether later tasks follow it.
     """
-    found = canonicalize_spec(spec)
-    runtime = found.task.runtime
+    canonical = canonicalize_spec(spec)
+    runtime = canonical.task.runtime
     if not isinstance(runtime, ContainerSpec) or not runtime.mounts:
-        return found
+        return canonical
     mounts = tuple(
         evolve(
             mount,
@@ -133,7 +135,7 @@ def canonicalize_for_running_tasks(spec: ServiceSpec) -> ServiceSpec:
         )
         for mount in runtime.mounts
     )
-    return evolve(found, task=evolve(found.task, runtime=evolve(runtime, mounts=mounts)))
+    return evolve(canonical, task=evolve(canonical.task, runtime=evolve(runtime, mounts=mounts)))
 
 
 # --- tasks ---------------------------------------------------------------------------------------------------------
@@ -146,7 +148,10 @@ def canonicalize_task(task: TaskSpec) -> TaskSpec:
         resources=evolve(
             task.resources,
             reservations=evolve(
-                reserved, generic=_sort_unique(reserved.generic, lambda each: (each.kind, each.amount, each.items))
+                reserved,
+                generic=_sort_unique(
+                    reserved.generic, lambda resource: (resource.kind, resource.amount, resource.items)
+                ),
             ),
         ),
         restart=_canonicalize_restart(task.restart),
@@ -210,11 +215,11 @@ def _canonicalize_constraint(text: str) -> str:
     are not.
     """
     try:
-        found = parse(text)
+        constraint = parse(text)
     except ConstraintError:
         return text
-    key = normalize_spread_label(found.key) or found.key.lower()
-    return evolve(found, key=key, value=found.value.casefold()).text
+    key = normalize_spread_label(constraint.key) or constraint.key.lower()
+    return evolve(constraint, key=key, value=constraint.value.casefold()).text
 
 
 def _canonicalize_platform(platform: Platform) -> Platform:
@@ -267,14 +272,14 @@ def _canonicalize_env(env: Iterable[str]) -> tuple[str, ...]:
 def _canonicalize_health(health: HealthCheck | None) -> HealthCheck | None:
     if health is None:
         return None
-    found = evolve(
+    canonical = evolve(
         health,
         interval_s=_round_duration(health.interval_s),
         timeout_s=_round_duration(health.timeout_s),
         start_period_s=_round_duration(health.start_period_s),
         start_interval_s=_round_duration(health.start_interval_s),
     )
-    return None if found == HealthCheck() else found
+    return None if canonical == HealthCheck() else canonical
 
 
 def _canonicalize_mount(mount: Mount) -> Mount:
@@ -298,8 +303,8 @@ def parse_host_entries(text: str) -> list[str]:
 def _canonicalize_hosts(lines: Iterable[str]) -> tuple[str, ...]:
     """Return the host entries sorted by name. Entries for the same name keep their order, because the first address wins."""
     entries = [entry.partition(":") for line in lines for entry in parse_host_entries(line)]
-    found = dict.fromkeys((name.casefold(), _canonicalize_address(address)) for name, _, address in entries)
-    return tuple(f"{name}:{address}" for name, address in sorted(found, key=lambda entry: entry[0]))
+    hosts = dict.fromkeys((name.casefold(), _canonicalize_address(address)) for name, _, address in entries)
+    return tuple(f"{name}:{address}" for name, address in sorted(hosts, key=lambda entry: entry[0]))
 
 
 def normalize_capability(text: str) -> str:
@@ -318,11 +323,11 @@ def parse_ulimit(text: str) -> tuple[str, int, int]:
 
 def parse_ulimits(texts: Iterable[str]) -> list[tuple[str, int, int]]:
     """Parse all ulimits of a container. Malformed entries are skipped, because an earlier release may have stored some."""
-    found = []
+    ulimits = []
     for text in texts:
         with suppress(ValueError):
-            found.append(parse_ulimit(text))
-    return found
+            ulimits.append(parse_ulimit(text))
+    return ulimits
 
 
 def _canonicalize_ulimit(text: str) -> str:
@@ -360,8 +365,8 @@ def _canonicalize_schedule(schedule: CronSchedule | None) -> CronSchedule | None
 def _canonicalize_update_config(config: UpdateConfig | None) -> UpdateConfig | None:
     if config is None:
         return None
-    found = evolve(config, delay_s=_round_duration(config.delay_s), monitor_s=_round_duration(config.monitor_s))
-    return None if found == UpdateConfig() else found
+    canonical = evolve(config, delay_s=_round_duration(config.delay_s), monitor_s=_round_duration(config.monitor_s))
+    return None if canonical == UpdateConfig() else canonical
 
 
 def _round_duration(seconds: float) -> float:

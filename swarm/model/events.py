@@ -26,9 +26,9 @@ class Event:
     @property
     def object(self) -> StoreObject:
         """The object after the change, or its last state if it was deleted."""
-        found = self.after if self.after is not None else self.before
-        assert found is not None, "an event must have an old or a new object"
-        return found
+        obj = self.after if self.after is not None else self.before
+        assert obj is not None, "an event must have an old or a new object"
+        return obj
 
     def alters(self, cls: type[T], get_value: Callable[[T], Any]) -> bool:
         """Return True if the object, an instance of `cls`, was created or deleted, or if `get_value(object)` changed."""

@@ -36,13 +36,13 @@ def parse_refused_privileges(text: str) -> tuple[str, ...]:
     """Parse a list of privileges such as `privileged,host-namespaces` into a sorted tuple. The text `none` gives an
     empty tuple. Raises `ValueError` if the list is invalid.
     """
-    found = {part.strip() for part in text.split(",")} - {"", "none"}
-    unknown = sorted(found - REFUSABLE_PRIVILEGES.keys())
+    names = {part.strip() for part in text.split(",")} - {"", "none"}
+    unknown = sorted(names - REFUSABLE_PRIVILEGES.keys())
     if unknown:
         raise ValueError(
             f"{quote_input(unknown[0])} is not a host privilege: use {', '.join(REFUSABLE_PRIVILEGES)}, or none"
         )
-    return tuple(sorted(found))
+    return tuple(sorted(names))
 
 
 def find_refusable_privileges(spec: ServiceSpec) -> frozenset[str]:
@@ -52,7 +52,8 @@ def find_refusable_privileges(spec: ServiceSpec) -> frozenset[str]:
     if type(spec.task.runtime) is not ContainerSpec:
         return frozenset()
     return frozenset(
-        {DEVICES if one is Privilege.GPUS else one.value for one in find_privileges(spec)} & REFUSABLE_PRIVILEGES.keys()
+        {DEVICES if privilege is Privilege.GPUS else privilege.value for privilege in find_privileges(spec)}
+        & REFUSABLE_PRIVILEGES.keys()
     )
 
 

@@ -42,5 +42,5 @@ def consume_token(used_token: LimitedToken, tokens: tuple[LimitedToken, ...], no
     """Return the token list after one use of `used_token`. The list is unchanged if that token has no use limit."""
     if used_token.uses_left is None:
         return tokens
-    left = evolve(used_token, uses_left=used_token.uses_left - 1)
-    return list_valid_tokens([left if token.id == used_token.id else token for token in tokens], now)
+    updated = evolve(used_token, uses_left=used_token.uses_left - 1)
+    return list_valid_tokens([updated if token.id == used_token.id else token for token in tokens], now)

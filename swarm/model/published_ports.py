@@ -32,17 +32,17 @@ def list_host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
     if not spec.ports:
         return ()
     is_local = listens_on_node(spec)
-    found = [
+    host_ports = [
         (port.protocol.value, port.published if port.mode is PublishMode.HOST else port.target)
         for port in spec.ports
         if (port.published if port.mode is PublishMode.HOST else is_local)
     ]
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(host_ports))
 
 
 def inherit_port_assignments(ports: Sequence[Port], previous_ports: Iterable[Port]) -> tuple[Port, ...]:
     """Return `ports` with any unspecified mode or number filled in from the service's previous ports."""
-    unmatched, found = [*previous_ports], [*ports]
+    unmatched, resolved = [*previous_ports], [*ports]
     for index, port in sorted(
         enumerate(ports), key=lambda item: not item[1].published
     ):  # ports with an explicit number are matched first
@@ -51,8 +51,10 @@ def inherit_port_assignments(ports: Sequence[Port], previous_ports: Iterable[Por
             unmatched.remove(other)
             number = other.published if other.mode is PublishMode.INGRESS else port.published
             is_assigned = other.is_assigned and (port.is_assigned or not port.published)
-            found[index] = evolve(port, mode=other.mode, published=number, is_mode_open=False, is_assigned=is_assigned)
-    return tuple(found)
+            resolved[index] = evolve(
+                port, mode=other.mode, published=number, is_mode_open=False, is_assigned=is_assigned
+            )
+    return tuple(resolved)
 
 
 def _matches_previous_port(port: Port, previous_port: Port) -> bool:

@@ -152,22 +152,22 @@ def _uses_newer_bind_option(mount: Mount) -> bool:
 
 def compute_spec_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a node needs in order to support the service's task spec and ports."""
-    found = compute_task_version(spec.task)
+    version = compute_task_version(spec.task)
     if spec.at_most_one:
-        return max(found, AT_MOST_ONE_VERSION)
+        return max(version, AT_MOST_ONE_VERSION)
     if any(port.mode is PublishMode.INGRESS for port in spec.ports):
-        return max(found, INGRESS_PORTS_VERSION)
-    return max(found, NETWORK_OPTIONS_VERSION) if any(port.address for port in spec.ports) else found
+        return max(version, INGRESS_PORTS_VERSION)
+    return max(version, NETWORK_OPTIONS_VERSION) if any(port.address for port in spec.ports) else version
 
 
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
-    found = compute_spec_version(spec)
+    version = compute_spec_version(spec)
     if spec.after or spec.schedule:
-        return max(found, START_ORDER_VERSION, SCHEDULES_VERSION)
+        return max(version, START_ORDER_VERSION, SCHEDULES_VERSION)
     if spec.autoscale:
-        return max(found, AUTOSCALING_VERSION)
-    return max(found, ENDPOINT_MODE_VERSION) if spec.endpoint_mode is EndpointMode.VIP else found
+        return max(version, AUTOSCALING_VERSION)
+    return max(version, ENDPOINT_MODE_VERSION) if spec.endpoint_mode is EndpointMode.VIP else version
 
 
 def compute_network_version(network: Network) -> int:
@@ -215,7 +215,7 @@ def _compute_settings_version(settings: ClusterSettings) -> int:
 
 
 def _compute_volume_version(volume: Volume) -> int:
-    has_generations = volume.directories or any(home.generation for home in volume.homes)
+    has_generations = volume.directories or any(primary.generation for primary in volume.homes)
     return (
         VOLUME_GENERATIONS_VERSION
         if has_generations or volume.copies.rule.max_age_s is not None
@@ -225,53 +225,60 @@ def _compute_volume_version(volume: Volume) -> int:
 
 def compute_transaction_version(transaction: Transaction) -> int:
     """Return the lowest protocol version that a manager needs in order to apply the transaction."""
-    found = FIRST_PROTOCOL_VERSION
+    version = FIRST_PROTOCOL_VERSION
     for change in transaction:
         if isinstance(change, AppendAudit):
-            found = max(found, ACCESS_CONTROL_VERSION)
+            version = max(version, ACCESS_CONTROL_VERSION)
         if isinstance(change, Create | Update):
             if isinstance(change.object, Cluster):
-                found = max(found, _compute_settings_version(change.object.settings))
-                found = max(
-                    found,
+                version = max(version, _compute_settings_version(change.object.settings))
+                version = max(
+                    version,
                     ROOT_ROTATION_VERSION
                     if change.object.rotation or change.object.signers
                     else FIRST_PROTOCOL_VERSION,
                 )
-                found = max(found, LOCKED_MANAGERS_VERSION if change.object.lock.generation else FIRST_PROTOCOL_VERSION)
-                found = max(found, LIMITED_TOKENS_VERSION if change.object.limited_tokens else FIRST_PROTOCOL_VERSION)
-                found = max(
-                    found, RETIRED_CERTIFICATES_VERSION if change.object.certificates_since else FIRST_PROTOCOL_VERSION
+                version = max(
+                    version, LOCKED_MANAGERS_VERSION if change.object.lock.generation else FIRST_PROTOCOL_VERSION
                 )
-                found = max(found, USER_ACCOUNTS_VERSION if change.object.people else FIRST_PROTOCOL_VERSION)
-                has_quotas = any(person.quota for person in change.object.people)
-                found = max(found, ACCESS_CONTROL_VERSION if has_quotas else FIRST_PROTOCOL_VERSION)
+                version = max(
+                    version, LIMITED_TOKENS_VERSION if change.object.limited_tokens else FIRST_PROTOCOL_VERSION
+                )
+                version = max(
+                    version,
+                    RETIRED_CERTIFICATES_VERSION if change.object.certificates_since else FIRST_PROTOCOL_VERSION,
+                )
+                version = max(version, USER_ACCOUNTS_VERSION if change.object.people else FIRST_PROTOCOL_VERSION)
+                has_quotas = any(user.quota for user in change.object.people)
+                version = max(version, ACCESS_CONTROL_VERSION if has_quotas else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Node) and change.object.spec.refuses:
-                found = max(found, REFUSED_PRIVILEGES_VERSION)
+                version = max(version, REFUSED_PRIVILEGES_VERSION)
             if isinstance(change.object, Node) and change.object.spec.stops_stuck:
-                found = max(found, STUCK_TASKS_STOP_VERSION)
+                version = max(version, STUCK_TASKS_STOP_VERSION)
             if isinstance(change.object, Node) and change.object.fenced_at:
-                found = max(found, NODE_FENCING_VERSION)
+                version = max(version, NODE_FENCING_VERSION)
             if isinstance(change.object, Node) and change.object.tunnel_generation:
-                found = max(found, TUNNELS_VERSION)
+                version = max(version, TUNNELS_VERSION)
             if isinstance(change.object, ClusterFile):
-                found = max(found, FILE_TEMPLATES_VERSION if change.object.template else FILES_AND_NETWORKS_VERSION)
-                found = max(found, SECRET_DRIVERS_VERSION if change.object.driver else FIRST_PROTOCOL_VERSION)
+                version = max(version, FILE_TEMPLATES_VERSION if change.object.template else FILES_AND_NETWORKS_VERSION)
+                version = max(version, SECRET_DRIVERS_VERSION if change.object.driver else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Network):
-                found = max(
-                    found, ATTACHABLE_NETWORKS_VERSION if change.object.is_attachable else FIRST_PROTOCOL_VERSION
+                version = max(
+                    version, ATTACHABLE_NETWORKS_VERSION if change.object.is_attachable else FIRST_PROTOCOL_VERSION
                 )
                 is_even = get_default_range_prefix(change.object.subnet) != NODE_RANGE_PREFIX
-                found = max(
-                    found,
+                version = max(
+                    version,
                     NETWORK_OPTIONS_VERSION if is_even else FIRST_PROTOCOL_VERSION,
                     compute_network_version(change.object),
                 )
             if isinstance(change.object, Volume):
-                found = max(found, _compute_volume_version(change.object))
+                version = max(version, _compute_volume_version(change.object))
             if isinstance(change.object, CsiVolume):
-                found = max(found, CSI_VOLUMES_VERSION)
+                version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Revision):
-                found = max(found, _compute_manager_version(change.object.spec))
-                found = max(found, ACCESS_CONTROL_VERSION if change.object.spec.confinement else FIRST_PROTOCOL_VERSION)
-    return found
+                version = max(version, _compute_manager_version(change.object.spec))
+                version = max(
+                    version, ACCESS_CONTROL_VERSION if change.object.spec.confinement else FIRST_PROTOCOL_VERSION
+                )
+    return version

@@ -334,9 +334,9 @@ class Raft(RaftView):
             leadership=self._soft_state if soft_state_changed else None,
             removed=removed,
         )
-        for taken in (state.outbox, state.outbox_after, state.reads, state.reads_failed, state.chunks_wanted):
-            if taken:
-                taken.clear()
+        for queue in (state.outbox, state.outbox_after, state.reads, state.reads_failed, state.chunks_wanted):
+            if queue:
+                queue.clear()
         state.installed = None
         if committed:
             state.delivered = committed[-1].index

@@ -82,10 +82,10 @@ class Log:
 
     def term_at(self, index: Index) -> Term | None:
         """Return the term of the entry at `index`, or None if the entry is compacted or does not exist yet."""
-        place = index - self.base_index - 1
-        if 0 <= place < len(self._entries):
-            return self._entries[place].term
-        return self.base_term if place == -1 else None
+        offset = index - self.base_index - 1
+        if 0 <= offset < len(self._entries):
+            return self._entries[offset].term
+        return self.base_term if offset == -1 else None
 
     def matches(self, index: Index, term: Term) -> bool:
         """Return True if the entry at `index` exists and has this term (the consistency check, paper 5.3)."""
@@ -95,8 +95,8 @@ class Log:
         """Compare the leader's entries with the committed entries in this log. Return the first index at which their
         terms differ, or 0 if no conflict is found.
         """
-        places = [(prev_index, prev_term), *[(entry.index, entry.term) for entry in entries]]
-        for index, term in places:
+        positions = [(prev_index, prev_term), *[(entry.index, entry.term) for entry in entries]]
+        for index, term in positions:
             if index > self.commit:
                 break
             # A compacted entry has no known term and is assumed to match.
@@ -115,13 +115,13 @@ class Log:
         start = low - self.base_index - 1
         if start < 0:
             raise InvariantBroken(f"entry {low} is compacted; the log begins at index {self.first_index}")
-        found = self._entries[start : min(high - self.base_index, start + entries_max)]
+        entries = self._entries[start : min(high - self.base_index, start + entries_max)]
         size = 0
-        for count, entry in enumerate(found):
+        for count, entry in enumerate(entries):
             size += len(entry.data)
             if size > bytes_max and count:
-                return tuple(found[:count])
-        return tuple(found)
+                return tuple(entries[:count])
+        return tuple(entries)
 
     def count_bytes_after(self, index: Index) -> int:
         """Return the total data size of the entries after `index`, which must not be compacted."""
@@ -169,13 +169,13 @@ class Log:
         Entries that are already present are kept. A conflict removes the existing entry and all that follow it (paper
         5.3).
         """
-        for place, entry in enumerate(entries):
+        for offset, entry in enumerate(entries):
             if entry.index > self.last_index:
-                self._extend(entries[place:])
+                self._extend(entries[offset:])
                 break
             if not self.matches(entry.index, entry.term):
                 self._truncate(entry.index)
-                self._extend(entries[place:])
+                self._extend(entries[offset:])
                 break
         return prev_index + len(entries)
 
@@ -193,9 +193,9 @@ class Log:
     def _truncate(self, index: Index) -> None:
         if index <= self.commit:
             raise InvariantBroken(f"cannot replace entry {index}: the log is committed through index {self.commit}")
-        place = index - self.base_index - 1
-        self.size_bytes -= sum(len(entry.data) for entry in self._entries[place:])
-        del self._entries[place:]
+        offset = index - self.base_index - 1
+        self.size_bytes -= sum(len(entry.data) for entry in self._entries[offset:])
+        del self._entries[offset:]
         self.last_index = index - 1
         while self._memberships[-1][0] >= index:
             self._memberships.pop()
@@ -213,10 +213,10 @@ class Log:
 
     def start_write(self) -> tuple[Entry, ...]:
         """Start a write and return its entries. They replace everything on disk from their first index onward."""
-        taken = tuple(self._entries[max(self._write_index - self.base_index, 0) :])
+        entries = tuple(self._entries[max(self._write_index - self.base_index, 0) :])
         self._write_index = self.last_index
         self._inflight_writes.append(self._write_index)
-        return taken
+        return entries
 
     def finish_write(self) -> None:
         """Record that the oldest in-flight write is durable."""
@@ -247,9 +247,9 @@ class Log:
         term = self.term_at(last_discarded_index)
         if term is None or last_discarded_index <= self.base_index:
             return
-        gone = last_discarded_index - self.base_index
-        self.size_bytes -= sum(len(entry.data) for entry in self._entries[:gone])
-        del self._entries[:gone]
+        count = last_discarded_index - self.base_index
+        self.size_bytes -= sum(len(entry.data) for entry in self._entries[:count])
+        del self._entries[:count]
         self.base_index, self.base_term = last_discarded_index, term
         while len(self._memberships) > 1 and self._memberships[1][0] <= self.snapshot.index:
             self._memberships.pop(0)

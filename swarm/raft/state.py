@@ -156,7 +156,9 @@ class RaftState:
         `active` flag, so right after a check, the flags from the previous period are used instead.
         """
         others, progress = self.other_voters, self.progress
-        return [one for one in others if progress[one].active] or [one for one in others if progress[one].was_active]
+        return [voter for voter in others if progress[voter].active] or [
+            voter for voter in others if progress[voter].was_active
+        ]
 
     @property
     def has_committed_in_term(self) -> bool:
@@ -268,7 +270,7 @@ class RaftState:
             return
         self.leader, self.startup_guard_until = leader, 0
         # Pending reads depended on the previous leader. Fail the local ones so that the caller can retry them.
-        lost = [context for who, context in self._iter_leader_reads() if who == self.id]
+        lost = [context for reader_id, context in self._iter_leader_reads() if reader_id == self.id]
         self.reads_failed.extend([*lost, *sorted(self.reads_forwarded)])
         self.reads_queued.clear()
         self.read_rounds.clear()

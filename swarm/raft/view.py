@@ -63,13 +63,13 @@ class RaftView:
             membership=log.membership,
             progress={
                 raft_id: ProgressView(
-                    found.match,
-                    found.next,
-                    found.state,
-                    raft_id == state.id or found.active or found.was_active,
-                    found.differs_at,
+                    progress.match,
+                    progress.next,
+                    progress.state,
+                    raft_id == state.id or progress.active or progress.was_active,
+                    progress.differs_at,
                 )
-                for raft_id, found in sorted(state.progress.items())
+                for raft_id, progress in sorted(state.progress.items())
             },
             transfer_target=state.transfer_target,
             is_changing=log.membership_index > log.commit,

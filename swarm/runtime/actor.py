@@ -208,8 +208,8 @@ class Actor:
         Like `tell`, this blocks only if the mailbox is full. Raises `ActorDied` if the actor is stopping.
         """
         with step():
-            taken = self.ref.offer(message)
-        if not taken:
+            accepted = self.ref.offer(message)
+        if not accepted:
             await self.ref.tell(message)
 
     def post_self(self, message: Message) -> None:
@@ -262,10 +262,10 @@ class Actor:
         Otherwise up to `window` items are buffered. Raises the stream's error, or `ActorDied` if this actor is
         stopping.
         """
-        async with ref.stream(request, window=window) as inlet:
-            if isinstance(inlet, StreamBuffer):
-                inlet.deputy = self.ref.offer
-            async for item in inlet:
+        async with ref.stream(request, window=window) as stream:
+            if isinstance(stream, StreamBuffer):
+                stream.deputy = self.ref.offer
+            async for item in stream:
                 await self.tell_self(item)
 
     def keep_subscribed(self, ref: Ref, request: Subscribe[M], *, window: int) -> None:

@@ -48,10 +48,10 @@ def find_current_caller() -> Caller | None:
     Tasks that the job starts inherit its context, and the turns of other actors may run inside the job's task. Those
     tasks and turns do not act on the caller's behalf.
     """
-    found = replying_job.get()
-    if found is None or is_in_step() or found[0] is not trio.lowlevel.current_task():
+    reply_context = replying_job.get()
+    if reply_context is None or is_in_step() or reply_context[0] is not trio.lowlevel.current_task():
         return None
-    return found[1]
+    return reply_context[1]
 
 
 @frozen
@@ -103,5 +103,5 @@ def qualify_chain(chain: Sequence[str], node_id: str) -> Chain:
 
 def localize_chain(chain: Sequence[str], node_id: str) -> Chain:
     """Return the call chain as seen from node `node_id`: the node ID is stripped from the paths of that node's own actors."""
-    own = f"{_NODE_SEPARATOR}{node_id}"
-    return tuple(path.removesuffix(own) for path in chain)
+    suffix = f"{_NODE_SEPARATOR}{node_id}"
+    return tuple(path.removesuffix(suffix) for path in chain)

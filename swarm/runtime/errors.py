@@ -66,7 +66,7 @@ def find_swarm_error(error: BaseException) -> SwarmError | None:
     contains a bug or a cancellation, return None so that neither is swallowed.
     """
     errors = flatten_errors(error)
-    refusals = [each for each in errors if isinstance(each, SwarmError)]
+    refusals = [leaf for leaf in errors if isinstance(leaf, SwarmError)]
     return refusals[0] if len(refusals) == len(errors) else None
 
 

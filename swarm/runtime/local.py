@@ -104,7 +104,7 @@ class LocalRef:
         call = self._make_call(request, context, trio.current_time() + timeout_s, caller, chain)
         # An idle actor handles the request when this step closes, without a task switch.
         with step():
-            place = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
+            parked = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
         blocked = context.blocked
         if blocked is not None:
             blocked.waits_for = cell
@@ -113,8 +113,8 @@ class LocalRef:
         except trio.TooSlowError:
             raise AskTimeout(f"{cell.path} did not answer {type(request).__name__} in time ({timeout_s:g} s)") from None
         finally:
-            if place is not None:
-                cell.mailbox.withdraw(place)
+            if parked is not None:
+                cell.mailbox.withdraw(parked)
             if blocked is not None:
                 blocked.waits_for = None
 
@@ -137,9 +137,9 @@ class LocalRef:
         cell = self._cell
         self._check_deliverable(request, MessageShape.ANSWERED, chain)
         call: Call[R] = Call(cell, caller, deadline, chain, on_done)
-        place = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
-        if place is not None:
-            call.on_cancel(partial(cell.mailbox.withdraw, place))
+        parked = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
+        if parked is not None:
+            call.on_cancel(partial(cell.mailbox.withdraw, parked))
         return call
 
     def deliver_stream(

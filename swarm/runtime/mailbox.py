@@ -86,22 +86,22 @@ class Mailbox:
             raise ActorDied(self.closed)
         if self.offer(item, is_urgent=is_urgent):
             return None
-        place = ParkedItem(item)
-        self.waiting.append(place)
-        return place
+        parked = ParkedItem(item)
+        self.waiting.append(parked)
+        return parked
 
     async def put(self, item: Any) -> None:
         """Queue an item, blocking while the mailbox is full. Raises `ActorDied` if the mailbox is closed before or
         during the wait.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        place = self.push(item)
-        if place is None:
+        parked = self.push(item)
+        if parked is None:
             return
-        place.task = trio.lowlevel.current_task()
+        parked.task = trio.lowlevel.current_task()
 
         def abort_put(_: object) -> trio.lowlevel.Abort:
-            self.withdraw(place)
+            self.withdraw(parked)
             return trio.lowlevel.Abort.SUCCEEDED
 
         await trio.lowlevel.wait_task_rescheduled(abort_put)
@@ -120,11 +120,11 @@ class Mailbox:
         if self.urgent:
             self.urgent -= 1
         if self.waiting:
-            place = self.waiting.popleft()
-            place.withdrawn = True
-            self.items.append(place.item)
-            if place.task is not None:
-                trio.lowlevel.reschedule(place.task)
+            parked = self.waiting.popleft()
+            parked.withdrawn = True
+            self.items.append(parked.item)
+            if parked.task is not None:
+                trio.lowlevel.reschedule(parked.task)
         return item
 
     async def wait(self) -> None:
@@ -145,17 +145,17 @@ class Mailbox:
         if self.closed:
             return []
         self.closed = reason
-        left = list(self.items)
+        undelivered = list(self.items)
         self.items.clear()
         self.urgent = 0
-        for place in self.waiting:
-            place.withdrawn = True
-            left.append(place.item)
-            if place.task is not None:
-                trio.lowlevel.reschedule(place.task, outcome.Error(ActorDied(reason)))
+        for parked in self.waiting:
+            parked.withdrawn = True
+            undelivered.append(parked.item)
+            if parked.task is not None:
+                trio.lowlevel.reschedule(parked.task, outcome.Error(ActorDied(reason)))
         self.waiting.clear()
         self.wake()
-        return left
+        return undelivered
 
     def wake(self) -> None:
         """Resume the reader if it is parked."""

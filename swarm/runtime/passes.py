@@ -76,14 +76,14 @@ async def wait_for_low_priority_budget(run_urgent_turns: Callable[[], None]) -> 
     """
     if not is_low_priority_budget_exhausted():
         return
-    current, place = _passes.current, object()
-    current.waiting.append(place)
+    current, waiter = _passes.current, object()
+    current.waiting.append(waiter)
     try:
-        while current.waiting[0] is not place or current.patient_s >= LOW_PRIORITY_BUDGET_S:
+        while current.waiting[0] is not waiter or current.patient_s >= LOW_PRIORITY_BUDGET_S:
             run_urgent_turns()
             await trio.lowlevel.checkpoint()
     finally:
-        current.waiting.remove(place)
+        current.waiting.remove(waiter)
 
 
 def charge_low_priority_budget(seconds: float) -> None:

@@ -118,14 +118,14 @@ class Reconciler(Generic[T, E]):
 
     async def wait_until_applied(self) -> None:
         """Wait until the current desired state has been applied, however many attempts fail."""
-        wanted = self._desired_generation
-        while self._applied_generation < wanted:
+        generation = self._desired_generation
+        while self._applied_generation < generation:
             await self._operation_finished.wait()
 
     async def wait_until_attempted(self) -> None:
         """Wait until the current desired state has been applied or one attempt has failed."""
-        wanted = self._desired_generation
-        while self._attempted_generation < wanted:
+        generation = self._desired_generation
+        while self._attempted_generation < generation:
             await self._operation_finished.wait()
 
     def _schedule_next(self) -> None:

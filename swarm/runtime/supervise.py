@@ -87,9 +87,11 @@ class Supervisor:
             with cell.cancel_scope:
                 await self._run_with_restarts(initial_actor)
         finally:
-            why = f"actor {cell.path} has ended: {cell.stop_reason or self.scope.reason or 'its scope was cancelled'}"
-            cell.close_mailbox(why)
-            cell.fail_pending(why)
+            reason = (
+                f"actor {cell.path} has ended: {cell.stop_reason or self.scope.reason or 'its scope was cancelled'}"
+            )
+            cell.close_mailbox(reason)
+            cell.fail_pending(reason)
             cell.ended.set()
             cell.start_settled.set()
             self.scope.remove_child(cell)
@@ -218,11 +220,11 @@ class Supervisor:
         """
         if not actor.is_patient:
             return self._run_turns(actor, may_wait)
-        began = trio.current_time()
+        started_at = trio.current_time()
         try:
             return self._run_turns(actor, may_wait)
         finally:
-            charge_low_priority_budget(trio.current_time() - began)
+            charge_low_priority_budget(trio.current_time() - started_at)
 
     def _run_turns(self, actor: Actor, may_wait: bool, *, only_urgent: bool = False) -> Awaitable[None] | None:
         mailbox = self.cell.mailbox
@@ -237,12 +239,12 @@ class Supervisor:
             if now >= until:
                 break
             message, turn = mailbox.take()
-            began = 0.0 if trace is None else trace.clock()
+            started_at = 0.0 if trace is None else trace.clock()
             waiting = self._run_turn(actor, message, turn, now)
             if waiting is not None:
-                return waiting if trace is None else self._await_and_trace(waiting, message, turn, began)
+                return waiting if trace is None else self._await_and_trace(waiting, message, turn, started_at)
             if trace is not None:
-                trace.on_turn_finished(self.cell.path, message, turn.caller, trace.clock() - began)
+                trace.on_turn_finished(self.cell.path, message, turn.caller, trace.clock() - started_at)
         return None
 
     def _can_run_inline(self, message: Any) -> bool:

@@ -118,8 +118,8 @@ class PendingStream(PendingCall):
 
     def on_item(self, body: bytes) -> None:
         """Buffer an item. Credit-based flow control keeps the peer within the window."""
-        room = self.pipe.offer(body)
-        assert room or self.pipe.closed
+        accepted = self.pipe.offer(body)
+        assert accepted or self.pipe.closed
 
     def on_end(self) -> None:
         """End the stream once the buffered items have been read."""

@@ -185,10 +185,10 @@ class LocalClient:
     def _receive_messages(self, deadline: float) -> None:
         """Wait for data, and process all complete messages."""
         assert self._socket is not None
-        left = deadline - monotonic_seconds()
-        if left <= 0:
+        remaining_s = deadline - monotonic_seconds()
+        if remaining_s <= 0:
             raise TimeoutError
-        self._socket.settimeout(left if math.isfinite(left) else None)
+        self._socket.settimeout(remaining_s if math.isfinite(remaining_s) else None)
         try:
             data = self._socket.recv(RECEIVE_BUFFER_BYTES)
         except TimeoutError:

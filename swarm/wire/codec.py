@@ -48,8 +48,8 @@ def prepare_codecs() -> None:
     elected leader would otherwise spend its first 50 ms generating code. It takes 0.2 s of one core and less than 1 MiB
     in total.
     """
-    for one in all_declared():
-        for type in (one.cls, one.reply):
+    for declaration in all_declared():
+        for type in (declaration.cls, declaration.reply):
             if type not in (None, NoneType):
                 get_encoder(type)
                 get_decoder(type)

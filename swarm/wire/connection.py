@@ -201,18 +201,18 @@ class Connection:
         """
         self._transport = transport
         self._eager_transport = transport if isinstance(transport, EagerTransport) else None
-        why = ""
+        reason = ""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._run_writer, transport, nursery.cancel_scope)
-                    why = await self._run_reader(transport, initial_frames)
+                    reason = await self._run_reader(transport, initial_frames)
                     # Frames that are still queued (an error, GoAway) are sent as long as the transport accepts them.
                     self._scope.deadline = min(self._scope.deadline, trio.current_time() + FLUSH_TIMEOUT_S)
-                    self.mux.go_away(why)
+                    self.mux.go_away(reason)
                     self.kick()
         finally:
-            self.mux.go_away(why or "the connection was closed")
+            self.mux.go_away(reason or "the connection was closed")
             self._abort_calls()
             await transport.aclose()
         return self.mux.over

@@ -9,8 +9,8 @@ OUTCOME_UNKNOWN_MESSAGE = "the request may have taken effect: check before repea
 
 def error_from_wire(code: str, text: str, details: dict[str, str]) -> SwarmError:
     """Convert a peer's error reply to the exception class that a local actor would have raised."""
-    for known in (ActorCrashed, AskTimeout, WouldDeadlock):
-        error = known(text)
+    for error_class in (ActorCrashed, AskTimeout, WouldDeadlock):
+        error = error_class(text)
         if error.code == code:
             error.details.update(details)
             return error

@@ -81,9 +81,9 @@ class LocalTransport:
             if not data:
                 raise TransportClosed("the local socket was closed")
             buffer += data
-        taken = bytes(buffer[:size])
+        result = bytes(buffer[:size])
         del buffer[:size]
-        return taken
+        return result
 
     async def aclose(self) -> None:
         """Close the connection. The other side can still read what was sent."""

@@ -38,11 +38,11 @@ restarted.
 
 def filter_lines(data: bytes, text: str) -> bytes | None:
     """Return the lines of `data` that contain `text`, or None if there are none."""
-    wanted = text.encode()
-    if not wanted:
+    needle = text.encode()
+    if not needle:
         return data
-    found = [line for line in data.split(b"\n") if wanted in line] if wanted in data else []
-    return b"\n".join(found) if found else None
+    matches = [line for line in data.split(b"\n") if needle in line] if needle in data else []
+    return b"\n".join(matches) if matches else None
 
 
 @define
@@ -66,37 +66,39 @@ class ShownLogLines:
         """Return the lines that have not been shown yet and mark them as shown. Return None if there are none."""
         output = line.task_id, line.stream
         texts = line.data.split(b"\n")
-        known = [hash((*output, text)) for text in texts]
+        hashes = [hash((*output, text)) for text in texts]
         if self.again:
-            new = [number for number, each in enumerate(known) if not self._was_shown(each)]
+            new = [number for number, line_hash in enumerate(hashes) if not self._was_shown(line_hash)]
             if not new:
                 return None
-            if len(new) < len(known):
-                known = [known[number] for number in new]
+            if len(new) < len(hashes):
+                hashes = [hashes[number] for number in new]
                 line = evolve(line, data=b"\n".join(texts[number] for number in new))
         # The overlap may reach back to lines that the original tail limit omitted. They stay omitted.
         if self.has_tail and self.since <= line.at <= self.begun.get(output, NEVER):
             return None
         self.begun.setdefault(output, line.at)
-        self._remember_lines(line.at, tuple(known))
+        self._remember_lines(line.at, tuple(hashes))
         return line
 
     def prepare_resume(self) -> Instant:
         """Prepare to resume the logs after an interruption, and return the time to resume from. That time is never
         earlier than the oldest remembered line.
         """
-        times = [at for at, _ in self.lines]
+        times = [timestamp for timestamp, _ in self.lines]
         self.since = Instant(max(max(times) - RESUME_OVERLAP_S, min(times)))
-        self.again = Counter(each for at, known in self.lines if at >= self.since for each in known)
+        self.again = Counter(
+            line_hash for timestamp, hashes in self.lines if timestamp >= self.since for line_hash in hashes
+        )
         return self.since
 
     def _was_shown(self, line_hash: _LineHash) -> bool:
-        left = self.again.get(line_hash, 0)
-        if left == 1:
+        remaining = self.again.get(line_hash, 0)
+        if remaining == 1:
             del self.again[line_hash]
-        elif left:
-            self.again[line_hash] = left - 1
-        return left > 0
+        elif remaining:
+            self.again[line_hash] = remaining - 1
+        return remaining > 0
 
     def _remember_lines(self, timestamp: Instant, line_hashes: tuple[_LineHash, ...]) -> None:
         self.lines.append((timestamp, line_hashes))
@@ -130,9 +132,9 @@ class LineAssembler:
 
     def flush_partial_lines(self, *outputs: _OutputKey) -> Iterator[LogItem]:
         """Yield the buffered pieces of unterminated lines."""
-        for each in outputs:
-            if each in self.held:
-                yield _join_line_fragments(self.held.pop(each), LineEnd.NOTHING)
+        for output in outputs:
+            if output in self.held:
+                yield _join_line_fragments(self.held.pop(output), LineEnd.NOTHING)
 
 
 def _join_line_fragments(pieces: list[LogItem], ending: LineEnd) -> LogItem:

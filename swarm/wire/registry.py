@@ -143,12 +143,12 @@ def find_declaration_by_tag(tag: str) -> WireMessage | None:
 
     Return None if this version does not know the tag, or would understand only part of the message.
     """
-    found = _DECLARATIONS_BY_TAG.get(tag)
-    if found is None:
+    declaration = _DECLARATIONS_BY_TAG.get(tag)
+    if declaration is None:
         name, _, version = tag.partition(TAG_VERSION_SEPARATOR)
         if version.isdecimal() and int(version) <= VERSION:
             return _DECLARATIONS_BY_TAG.get(name)
-    return found
+    return declaration
 
 
 def get_wire_tag(declaration: WireMessage, message: object) -> str:

@@ -25,13 +25,13 @@ DIAL_TIMEOUT_S = 10.0
 def connect_to_context(context: str) -> socket.socket:
     """Return a socket that is relayed to a manager of the context's cluster. Raises `SwarmError`."""
     login = load_login(context)
-    ours, theirs = socket.socketpair()
+    client_socket, relay_socket = socket.socketpair()
     outcome: SimpleQueue[SwarmError | None] = SimpleQueue()
-    Thread(target=trio.run, args=(_relay_frames, login, theirs, outcome), name="relay", daemon=True).start()
+    Thread(target=trio.run, args=(_relay_frames, login, relay_socket, outcome), name="relay", daemon=True).start()
     if (problem := outcome.get()) is not None:
-        ours.close()
+        client_socket.close()
         raise problem
-    return ours
+    return client_socket
 
 
 async def _relay_frames(login: UserLogin, local_socket: socket.socket, outcome: SimpleQueue[SwarmError | None]) -> None:

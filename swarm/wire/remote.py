@@ -126,9 +126,9 @@ class RemoteRef:
         with trio.CancelScope(deadline=deadline):
             if not connection.mux.has_space:
                 await connection.wait_for_space()
-            left = deadline - trio.current_time()
+            remaining_s = deadline - trio.current_time()
             answer = await connection.call_and_wait(
-                ASK, declared.tag, body, time_left_s=left, chain=chain, caller=self._caller
+                ASK, declared.tag, body, time_left_s=remaining_s, chain=chain, caller=self._caller
             )
             value: R = decode_reply(declared, answer)
             return value

@@ -24,8 +24,10 @@ def make_external_ca_post(credentials: Callable[[], Credentials]) -> ExternalCaP
     """Return a POST function that authenticates with this node's credentials at the time of each call."""
 
     async def post_with_credentials(url: str, body: bytes, root_pem: bytes) -> bytes:
-        mine = credentials()
-        return await post_json(url, body, Credentials(mine.certificate_pem, mine.key_pem, root_pem))
+        node_credentials = credentials()
+        return await post_json(
+            url, body, Credentials(node_credentials.certificate_pem, node_credentials.key_pem, root_pem)
+        )
 
     return post_with_credentials
 

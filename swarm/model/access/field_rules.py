@@ -130,14 +130,14 @@ class AllowList:
         the ownership of a named object.
         """
         for name, default, rule in self._get_checked_fields(type(value)):
-            found = getattr(value, name)
-            if found is default or found == default:
+            field_value = getattr(value, name)
+            if field_value is default or field_value == default:
                 continue
             if rule is NESTED_FIELDS_RULE:
-                for item in found if isinstance(found, tuple) else (found,):
+                for item in field_value if isinstance(field_value, tuple) else (field_value,):
                     yield from self.find_requirements(item, context)
             else:
-                yield from rule.check(value, found, context)
+                yield from rule.check(value, field_value, context)
 
     def _get_checked_fields(self, cls: type) -> list[tuple[str, object, FieldRule]]:
         if cls not in self._checked_fields:

@@ -76,5 +76,5 @@ class Requirement:
 def subtract_granted(required: Iterable[Requirement], granted: Iterable[Requirement]) -> list[Requirement]:
     """Return the requirements that `granted` does not cover, without duplicates. Write access covers read access."""
     covered = set(granted)
-    covered |= {evolve(one, is_writable=False) for one in covered if one.is_writable}
-    return [one for one in dict.fromkeys(required) if one not in covered]
+    covered |= {evolve(grant, is_writable=False) for grant in covered if grant.is_writable}
+    return [requirement for requirement in dict.fromkeys(required) if requirement not in covered]

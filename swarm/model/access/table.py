@@ -321,5 +321,5 @@ SPEC_ALLOW_LIST = AllowList(SPEC_FIELD_RULES)
 
 def find_privileges(spec: ServiceSpec) -> frozenset[Privilege]:
     """Return the privileges that a service's tasks need on their node."""
-    found = SPEC_ALLOW_LIST.find_requirements(spec.task, AccessContext(spec))
-    return frozenset([one.privilege for one in found if one.privilege is not None])
+    requirements = SPEC_ALLOW_LIST.find_requirements(spec.task, AccessContext(spec))
+    return frozenset([requirement.privilege for requirement in requirements if requirement.privilege is not None])

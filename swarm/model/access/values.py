@@ -65,10 +65,10 @@ _DISK_OPTION_PATTERN = re.compile(rf"{_GENERIC_MOUNT_OPTION}|(?:no)?discard|lazy
 
 def classify_capability(name: str) -> Privilege | None:
     """Return the privilege that adding this capability needs, or None."""
-    found = normalize_capability(name)
-    if found in ALLOWED_CAPABILITIES:
+    capability = normalize_capability(name)
+    if capability in ALLOWED_CAPABILITIES:
         return None
-    return Privilege.KERNEL_SETTINGS if found == "NET_RAW" else Privilege.PRIVILEGED
+    return Privilege.KERNEL_SETTINGS if capability == "NET_RAW" else Privilege.PRIVILEGED
 
 
 def classify_runtime(name: str) -> Privilege | None:

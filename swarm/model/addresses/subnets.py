@@ -245,7 +245,7 @@ def find_free_subnet(
     pools are full.
     """
     size = 1 << 32 - prefix
-    others = sorted(_parse_subnet_bounds(it)[1:] for it in (str(MESH_SUBNET), *used_subnets))
+    others = sorted(_parse_subnet_bounds(text)[1:] for text in (str(MESH_SUBNET), *used_subnets))
     for pool in pools:
         _, start, end = _parse_subnet_bounds(pool)
         # Sweep the used ranges in address order. After each overlap, move the candidate to the next aligned address.

@@ -49,18 +49,18 @@ def get_encoder(type: Any) -> Callable[[Any], Any]:
 
     On hot paths, keep the result instead of looking it up each time.
     """
-    found = _ENCODERS.get(type)
-    if found is None:
-        found = _ENCODERS[type] = _converter.get_unstructure_hook(type)
-    return found
+    encoder = _ENCODERS.get(type)
+    if encoder is None:
+        encoder = _ENCODERS[type] = _converter.get_unstructure_hook(type)
+    return encoder
 
 
 def get_decoder(type: Any) -> Callable[[Any], Any]:
     """Return the function that builds objects of this type from plain values. For bad input, it raises only `CodecError`."""
-    found = _DECODERS.get(type)
-    if found is None:
-        found = _DECODERS[type] = _wrap_decode_errors(type, _converter.get_structure_hook(type))
-    return found
+    decoder = _DECODERS.get(type)
+    if decoder is None:
+        decoder = _DECODERS[type] = _wrap_decode_errors(type, _converter.get_structure_hook(type))
+    return decoder
 
 
 _ENCODERS: dict[Any, Callable[[Any], Any]] = {}

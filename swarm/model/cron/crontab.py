@@ -109,8 +109,8 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
             f"{quote_input(text)} has {len(words)} fields; "
             "expected minute, hour, day of the month, month and day of the week, as in '0 3 * * *'"
         )
-    found = [_parse_cron_field(field, word, service_name) for field, word in zip(_CRON_FIELDS, words, strict=True)]
-    minutes, hours, days, months, weekdays = found
+    value_sets = [_parse_cron_field(field, word, service_name) for field, word in zip(_CRON_FIELDS, words, strict=True)]
+    minutes, hours, days, months, weekdays = value_sets
     return CronExpression(
         tuple(sorted(minutes)),
         tuple(sorted(hours)),
@@ -123,7 +123,7 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
 
 
 def _parse_cron_field(field: _CronField, field_text: str, service_name: str) -> frozenset[int]:
-    found: set[int] = set()
+    values: set[int] = set()
     for part in dict.fromkeys(field_text.split(",")):
         match = _FIELD_ITEM_PATTERN.fullmatch(part)
         if match is None:
@@ -163,8 +163,8 @@ def _parse_cron_field(field: _CronField, field_text: str, service_name: str) -> 
                 f"{field.name} {quote_input(part)} is a descending range: split it into two ranges, as in "
                 f"{first}-{field.last},{field.first}-{last}"
             )
-        found.update(range(first, (first if last is None else last) + 1, step or 1))
-    return frozenset(found)
+        values.update(range(first, (first if last is None else last) + 1, step or 1))
+    return frozenset(values)
 
 
 def _parse_integer(digits: str) -> int:

@@ -63,10 +63,10 @@ def to_job_mode(mode: ServiceMode) -> ServiceMode:
 
 def compute_scheduled_mode(mode: ServiceMode, labels: Labels) -> ServiceMode:
     """Return the job mode for a scheduled service. A swarm-cronjob service has zero replicas between runs."""
-    wanted = labels.get(f"{CRONJOB_LABEL_PREFIX}replicas", "")
-    is_count = wanted.isdecimal() and len(wanted) <= REPLICA_COUNT_DIGITS_MAX and int(wanted) > 0
+    replicas = labels.get(f"{CRONJOB_LABEL_PREFIX}replicas", "")
+    is_count = replicas.isdecimal() and len(replicas) <= REPLICA_COUNT_DIGITS_MAX and int(replicas) > 0
     if isinstance(mode, Replicated) and parse_cronjob_labels(labels) is not None and is_count:
-        return to_job_mode(Replicated(int(wanted)))
+        return to_job_mode(Replicated(int(replicas)))
     return ReplicatedJob() if mode == Replicated(0) else to_job_mode(mode)
 
 
@@ -75,10 +75,10 @@ def convert_cronjob_service(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
 
     A service without such labels is returned unchanged.
     """
-    found = parse_cronjob_labels(spec.labels)
-    if found is None:
+    parsed = parse_cronjob_labels(spec.labels)
+    if parsed is None:
         return spec, ""
-    schedule, error = found
+    schedule, error = parsed
     if error:
         return spec, f"label {CRONJOB_LABEL_PREFIX}schedule: {error}"
     mode = compute_scheduled_mode(spec.mode, spec.labels)

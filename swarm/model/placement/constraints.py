@@ -89,8 +89,8 @@ def parse(expression: str) -> Constraint:
     The text is split at the first `==`, or if there is none, at the first `!=`.
     """
     for operator in ("==", "!="):
-        key, found, value = expression.partition(operator)
-        if found:
+        key, separator, value = expression.partition(operator)
+        if separator:
             break
     else:
         raise ConstraintError(f"constraint {quote_input(expression)} has neither '==' nor '!='; {CONSTRAINT_EXAMPLE}")
@@ -192,18 +192,18 @@ def _match_no_node(node: Node) -> bool:
 
 
 def _compile_attribute_check(attribute: Callable[[Node], str], constraint: Constraint) -> NodePredicate:
-    wanted, negated = constraint.value.casefold(), constraint.negated
-    return lambda node: (attribute(node).casefold() == wanted) is not negated
+    expected, negated = constraint.value.casefold(), constraint.negated
+    return lambda node: (attribute(node).casefold() == expected) is not negated
 
 
 def _compile_node_label_check(name: str, constraint: Constraint) -> NodePredicate:
-    wanted, negated = constraint.value.casefold(), constraint.negated
-    return lambda node: (node.spec.labels.get(name, "").casefold() == wanted) is not negated
+    expected, negated = constraint.value.casefold(), constraint.negated
+    return lambda node: (node.spec.labels.get(name, "").casefold() == expected) is not negated
 
 
 def _compile_engine_label_check(name: str, constraint: Constraint) -> NodePredicate:
-    wanted, negated = constraint.value.casefold(), constraint.negated
-    return lambda node: (node.description.engine_labels.get(name, "").casefold() == wanted) is not negated
+    expected, negated = constraint.value.casefold(), constraint.negated
+    return lambda node: (node.description.engine_labels.get(name, "").casefold() == expected) is not negated
 
 
 def _compile_address_check(constraint: Constraint) -> NodePredicate:

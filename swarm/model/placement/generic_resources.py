@@ -36,7 +36,7 @@ def parse(text: str) -> tuple[GenericResource, ...]:
     values: dict[str, list[str]] = {}
     for kind, value in _split_kind_value_pairs(text):
         values.setdefault(kind, []).append(value)
-    return tuple(_build_resource(kind, found) for kind, found in values.items())
+    return tuple(_build_resource(kind, kind_values) for kind, kind_values in values.items())
 
 
 def to_text(resources: Iterable[GenericResource]) -> str:
@@ -55,9 +55,9 @@ def _split_kind_value_pairs(text: str) -> list[tuple[str, str]]:
         )
     pairs: list[tuple[str, str]] = []
     for entry in next(csv.reader([text]), []):
-        kind, found, value = entry.partition("=")
+        kind, separator, value = entry.partition("=")
         kind, value = kind.strip(), value.strip()
-        if not found or not kind or not value:
+        if not separator or not kind or not value:
             raise GenericResourceError(
                 f"generic resource {quote_input(entry)} must have the form kind=value; {GENERIC_RESOURCE_EXAMPLE}"
             )
@@ -105,23 +105,23 @@ def compute_free_resources(
     If a kind changes from an amount to named items while tasks hold some of it, each unnamed unit that is held removes
     one item. Nothing is therefore assigned twice while those tasks are still running.
     """
-    left: FreeGenericResources = {}
+    free: FreeGenericResources = {}
     for resource in advertised:
         kind = resource.kind
-        held = held_amounts.get(kind, 0)
+        held_amount = held_amounts.get(kind, 0)
         if resource.items:
             names = held_items.get(kind, {})
             items = [item for item in resource.items if item not in names]
-            left[kind] = tuple(items[held - sum(names.values()) :])
+            free[kind] = tuple(items[held_amount - sum(names.values()) :])
         else:
-            left[kind] = max(0, resource.amount - held)
-    return left
+            free[kind] = max(0, resource.amount - held_amount)
+    return free
 
 
 def get_free_amount(free: Mapping[str, int | tuple[str, ...]], kind: str) -> int:
     """Return the free amount of a kind, or 0 if the node does not have that kind."""
-    found = free.get(kind, 0)
-    return found if isinstance(found, int) else len(found)
+    available = free.get(kind, 0)
+    return available if isinstance(available, int) else len(available)
 
 
 def has_enough_resources(free: Mapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]) -> bool:
@@ -143,15 +143,15 @@ def claim_resources(
     """
     claimed: list[GenericResource] = []
     for request in requests:
-        found = free[request.kind]
-        if isinstance(found, int):
-            assert request.amount <= found, "the requested amount must not exceed the free amount"
-            free[request.kind] = found - request.amount
+        available = free[request.kind]
+        if isinstance(available, int):
+            assert request.amount <= available, "the requested amount must not exceed the free amount"
+            free[request.kind] = available - request.amount
             claimed.append(GenericResource(request.kind, request.amount))
         else:
-            assert request.amount <= len(found), "the requested amount must not exceed the number of free items"
-            free[request.kind] = found[request.amount :]
-            claimed.append(GenericResource(request.kind, request.amount, found[: request.amount]))
+            assert request.amount <= len(available), "the requested amount must not exceed the number of free items"
+            free[request.kind] = available[request.amount :]
+            claimed.append(GenericResource(request.kind, request.amount, available[: request.amount]))
     return tuple(claimed)
 
 
@@ -177,16 +177,16 @@ def deduct_claims_or_find_missing(
     """
     # Check every claim before deducting any, so that a task that does not fit leaves `free` unchanged.
     for resource in claims:
-        found = free.get(resource.kind)
-        if isinstance(found, int):
-            if resource.items or resource.amount > found:
+        available = free.get(resource.kind)
+        if isinstance(available, int):
+            if resource.items or resource.amount > available:
                 return resource
-        elif found is None or not resource.items or not set(resource.items) <= set(found):
+        elif available is None or not resource.items or not set(resource.items) <= set(available):
             return resource
     for resource in claims:
-        found = free[resource.kind]
-        if isinstance(found, int):
-            free[resource.kind] = found - resource.amount
+        available = free[resource.kind]
+        if isinstance(available, int):
+            free[resource.kind] = available - resource.amount
         else:
-            free[resource.kind] = tuple(item for item in found if item not in resource.items)
+            free[resource.kind] = tuple(item for item in available if item not in resource.items)
     return None

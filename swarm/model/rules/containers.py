@@ -149,10 +149,10 @@ def _check_shared_network(container: ContainerSpec) -> Iterator[str]:
 
 def find_log_driver_problems(driver: LogDriver) -> Iterator[str]:
     """Yield a message for each invalid option of a built-in log driver."""
-    known = _LOG_OPTIONS_BY_DRIVER.get(driver.name, "").split()
-    for name, value in driver.options.items() if known else ():
-        if name not in known:
-            suggestions = get_close_matches(name, known, 1)
+    valid_options = _LOG_OPTIONS_BY_DRIVER.get(driver.name, "").split()
+    for name, value in driver.options.items() if valid_options else ():
+        if name not in valid_options:
+            suggestions = get_close_matches(name, valid_options, 1)
             yield f"log driver {driver.name} has no option {quote_input(name)}" + (
                 f"; did you mean {suggestions[0]}?" if suggestions else ""
             )
@@ -179,15 +179,15 @@ def _check_mounts(mounts: tuple[Mount, ...]) -> Iterator[str]:
 
 def _check_mount_source(mount: Mount) -> Iterator[str]:
     """Yield a message for each problem with a mount's source and options."""
-    known: tuple[str, ...] = ("nocopy", EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION)
+    valid_options: tuple[str, ...] = ("nocopy", EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION)
     if mount.type is MountType.BIND:
-        known = (*BIND_PROPAGATIONS, BIND_NONRECURSIVE, BIND_CREATE_SOURCE)
+        valid_options = (*BIND_PROPAGATIONS, BIND_NONRECURSIVE, BIND_CREATE_SOURCE)
         if not mount.source.startswith(("/", "{{")):
             yield f"the source of a bind mount must be an absolute path, not {quote_input(mount.source)}"
     elif mount.type is MountType.TMPFS:
         yield from _check_tmpfs(mount)
     elif mount.type is MountType.CLUSTER:
-        known = ()
+        valid_options = ()
         yield from filter(None, [find_volume_name_problem(parse_volume_group(mount.source) or mount.source)])
     elif mount.source and mount.driver in ("", "local") and "{{" not in mount.source:
         yield from filter(None, [find_volume_name_problem(mount.source)])
@@ -198,7 +198,7 @@ def _check_mount_source(mount: Mount) -> Iterator[str]:
     elif len(mount.subpath) > PATH_LENGTH_MAX:
         yield f"a subpath may have at most {PATH_LENGTH_MAX} characters"
     for option in mount.options:
-        if not (_TMPFS_OPTION_PATTERN.match(option) if mount.type is MountType.TMPFS else option in known):
+        if not (_TMPFS_OPTION_PATTERN.match(option) if mount.type is MountType.TMPFS else option in valid_options):
             yield f"option {quote_input(option)} is not valid for a {mount.type} mount"
 
 

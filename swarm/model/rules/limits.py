@@ -105,7 +105,9 @@ def find_length_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = 
     for excess in _find_exceeded_limits(spec):
         if tolerated is None:
             tolerated = (
-                {} if previous_spec is None else {one.subject: one.size for one in _find_exceeded_limits(previous_spec)}
+                {}
+                if previous_spec is None
+                else {limit.subject: limit.size for limit in _find_exceeded_limits(previous_spec)}
             )
         if excess.size > tolerated.get(excess.subject, 0):
             yield excess.message
@@ -129,8 +131,8 @@ def _find_exceeded_limits(spec: ServiceSpec) -> Iterator[_ExceededLimit]:
     """Lazily yield the limits that the spec exceeds. The checks are ordered so that each is cheap once the earlier
     checks have passed.
     """
-    for what, found, limit in _iter_limited_lists(spec):
-        yield from _check_item_count(what, len(found), limit)
+    for item_name, items, limit in _iter_limited_lists(spec):
+        yield from _check_item_count(item_name, len(items), limit)
     yield from _check_item_count("secrets and configs", len(spec.task.files), FILES_PER_TASK_MAX, "a task has")
     yield from _check_item_count("networks", len(spec.task.networks), NETWORKS_PER_TASK_MAX, "a task is attached to")
 
@@ -238,7 +240,7 @@ def _iter_limited_lists(spec: ServiceSpec) -> Iterator[tuple[str, Sized, int]]:
         case ContainerSpec() as container:
             yield "mounts", container.mounts, MOUNTS_MAX
             yield "arguments", (*container.command, *container.args), LIST_ENTRIES_MAX
-            for what, found in (
+            for item_name, items in (
                 ("environment variables", container.env),
                 ("labels of the container", container.labels),
                 ("groups", container.groups),
@@ -251,4 +253,4 @@ def _iter_limited_lists(spec: ServiceSpec) -> Iterator[tuple[str, Sized, int]]:
                 ("resolver options", container.dns_options),
                 ("devices", container.devices),
             ):
-                yield what, found, LIST_ENTRIES_MAX
+                yield item_name, items, LIST_ENTRIES_MAX

@@ -83,17 +83,17 @@ def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
     """
     path_by_reference = {reference: "/" + reference.get_relative_path(task.runtime) for reference in task.files}
     paths = sorted((*path_by_reference.values(), *mounts))
-    taken = set(mounts)
+    used_paths = set(mounts)
     for reference in task.files:
         file_label, path = f"{reference.kind.value} {truncate_input(reference.name)}", path_by_reference[reference]
-        if path in taken:
+        if path in used_paths:
             yield f"{file_label}: target {truncate_input(path)} is already used by another file or mount; choose another target"
         elif _is_ancestor_of_any(path, paths):
             yield (
                 f"{file_label}: target {truncate_input(path)} is a parent directory of another file or mount; "
                 "choose another target"
             )
-        taken.add(path)
+        used_paths.add(path)
 
 
 def _is_ancestor_of_any(path: str, paths: Sequence[str]) -> bool:

@@ -17,21 +17,27 @@ def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
 
     Two values with the same canonical form do not count as different.
     """
-    found: list[str] = []
-    had, has = getattr(before.mode, "replicas", None), getattr(after.mode, "replicas", None)
-    if had != has:
-        found.append(f"replicas {had} to {has}")
+    changes: list[str] = []
+    old_replicas, new_replicas = getattr(before.mode, "replicas", None), getattr(after.mode, "replicas", None)
+    if old_replicas != new_replicas:
+        changes.append(f"replicas {old_replicas} to {new_replicas}")
     elif before.mode != after.mode:
-        found.append("mode")
-    one, other = canonicalize_spec(before), canonicalize_spec(after)
-    runtime = _list_changed_fields(one.task.runtime, other.task.runtime)
+        changes.append("mode")
+    canonical_before, canonical_after = canonicalize_spec(before), canonicalize_spec(after)
+    runtime = _list_changed_fields(canonical_before.task.runtime, canonical_after.task.runtime)
     old, new = before.task.runtime, after.task.runtime
     if isinstance(old, ContainerSpec) and isinstance(new, ContainerSpec) and "image" in runtime:
-        found.append(f"image {abbreviate_image(old.image)} to {abbreviate_image(new.image)}")
-    found += [name for name in runtime if name != "image"]
-    found += describe_file_changes(before.task, after.task) + describe_network_changes(before.task, after.task)
-    found += [name for name in _list_changed_fields(one.task, other.task) if name not in _ITEMIZED_FIELDS]
-    return found + [name for name in _list_changed_fields(one, other) if name not in ("task", "mode")]
+        changes.append(f"image {abbreviate_image(old.image)} to {abbreviate_image(new.image)}")
+    changes += [name for name in runtime if name != "image"]
+    changes += describe_file_changes(before.task, after.task) + describe_network_changes(before.task, after.task)
+    changes += [
+        name
+        for name in _list_changed_fields(canonical_before.task, canonical_after.task)
+        if name not in _ITEMIZED_FIELDS
+    ]
+    return changes + [
+        name for name in _list_changed_fields(canonical_before, canonical_after) if name not in ("task", "mode")
+    ]
 
 
 def _list_changed_fields(before: attrs.AttrsInstance, after: attrs.AttrsInstance) -> list[str]:
@@ -52,7 +58,7 @@ def _format_field_name(field: str) -> str:
 
 def describe_file_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
     """Describe the differences in secrets and configs, as in `secret db-password 2 to 3` or `config motd added`."""
-    found: list[str] = []
+    changes: list[str] = []
     for key in dict.fromkeys((use.kind, use.name) for use in (*before.files, *after.files)):
         old = [use for use in before.files if (use.kind, use.name) == key]
         new = [use for use in after.files if (use.kind, use.name) == key]
@@ -60,22 +66,22 @@ def describe_file_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
             canonicalize_file_reference(use, after.runtime) for use in new
         }:
             continue
-        what = f"{key[0].value} {key[1]}"
+        label = f"{key[0].value} {key[1]}"
         had, has = [", ".join(dict.fromkeys(str(use.number) for use in uses)) for uses in (old, new)]
         if not old or not new:
-            found.append(f"{what} {'removed' if old else 'added'}")
+            changes.append(f"{label} {'removed' if old else 'added'}")
         else:
-            found.append(what if had == has else f"{what} {had} to {has}")
-    return found
+            changes.append(label if had == has else f"{label} {had} to {has}")
+    return changes
 
 
 def describe_network_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
     """Describe the differences in networks, as in `network backend added`, or `network backend` if only its aliases differ."""
     old, new = ({use.name: use for use in task.networks} for task in (before, after))
-    found: list[str] = []
+    changes: list[str] = []
     for name in dict.fromkeys((*old, *new)):
         if name not in old or name not in new:
-            found.append(f"network {name} {'removed' if name in old else 'added'}")
+            changes.append(f"network {name} {'removed' if name in old else 'added'}")
         elif set(old[name].aliases) != set(new[name].aliases):
-            found.append(f"network {name}")
-    return found
+            changes.append(f"network {name}")
+    return changes

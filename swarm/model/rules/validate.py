@@ -97,18 +97,18 @@ def find_spec_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = No
     # Check the sizes first, so that the other checks never parse an oversized spec.
     if too_long := list(find_length_problems(spec, previous_spec)):
         return too_long
-    found = _iter_spec_problems(spec)
+    problems = _iter_spec_problems(spec)
     if previous_spec is not None:
         # The stored spec is validated lazily, only if the new spec has a problem.
         list_known = cache(lambda: set(_iter_spec_problems(previous_spec)))
-        found = (problem for problem in found if problem not in list_known())
-    shown = list(islice(found, REPORTED_PROBLEMS_MAX))
-    return [*shown, "and more"] if next(found, None) is not None else shown
+        problems = (problem for problem in problems if problem not in list_known())
+    reported = list(islice(problems, REPORTED_PROBLEMS_MAX))
+    return [*reported, "and more"] if next(problems, None) is not None else reported
 
 
 def _iter_spec_problems(spec: ServiceSpec) -> Iterator[str]:
-    own = (_check_service(spec), _check_task(spec.task), _check_update_configs(spec), _check_ports(spec))
-    return chain(*own, find_dependency_problems(spec), find_schedule_problems(spec))
+    checks = (_check_service(spec), _check_task(spec.task), _check_update_configs(spec), _check_ports(spec))
+    return chain(*checks, find_dependency_problems(spec), find_schedule_problems(spec))
 
 
 def find_settings_problems(settings: ClusterSettings) -> list[str]:
@@ -291,9 +291,9 @@ def _check_update_configs(spec: ServiceSpec) -> Iterator[str]:
     if isinstance(spec.mode, ReplicatedJob | GlobalJob) and (spec.update or spec.rollback):
         yield "jobs do not support rolling updates: remove the update and rollback options"
         return
-    for what, config in (("update", spec.update), ("rollback", spec.rollback)):
+    for config_name, config in (("update", spec.update), ("rollback", spec.rollback)):
         if config is not None:
-            yield from _check_update_config(what, config)
+            yield from _check_update_config(config_name, config)
 
 
 def _check_update_config(config_name: str, config: UpdateConfig) -> Iterator[str]:
@@ -363,8 +363,8 @@ def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
             )
     except ValueError as error:
         yield f"schedule {error}"
-    if why := find_time_zone_problem(schedule.time_zone):
-        yield why
+    if problem := find_time_zone_problem(schedule.time_zone):
+        yield problem
     if schedule.deadline_s is not None:
         yield from _check_not_negative("schedule deadline", schedule.deadline_s)
 

@@ -85,8 +85,8 @@ class _PrincipalHistory:
         """
         pages = [*dropwhile(lambda page: not _is_protected_from_eviction(page.records[-1], now), self.pages)]
         if pages:
-            kept = tuple(dropwhile(lambda record: not _is_protected_from_eviction(record, now), pages[0].records))
-            pages[0] = evolve(pages[0], records=kept, size_bytes=sum(record.size_bytes for record in kept))
+            protected = tuple(dropwhile(lambda record: not _is_protected_from_eviction(record, now), pages[0].records))
+            pages[0] = evolve(pages[0], records=protected, size_bytes=sum(record.size_bytes for record in protected))
         return pages
 
 
@@ -119,18 +119,20 @@ class _AuditPartition:
         while self.records > limit.records or self.size_bytes > limit.size_bytes:
             exceeded = "records" if self.records > limit.records else "size_bytes"
             candidates = [
-                one for one in self.histories.values() if not _is_protected_from_eviction(one.pages[0].records[0], now)
+                history
+                for history in self.histories.values()
+                if not _is_protected_from_eviction(history.pages[0].records[0], now)
             ]
             if not candidates:
                 return
             history = max(candidates, key=attrgetter(exceeded))
             page, count = history.pages.popleft(), max(1, history.records // EVICTION_BATCH_DIVISOR)
             evicted = [*takewhile(lambda record: not _is_protected_from_eviction(record, now), page.records[:count])]
-            kept = page.records[len(evicted) :]
+            remaining = page.records[len(evicted) :]
             freed_bytes = sum(record.size_bytes for record in evicted)
             self.adjust_totals(history, -len(evicted), -freed_bytes)
-            if kept:
-                history.pages.appendleft(evolve(page, records=kept, size_bytes=page.size_bytes - freed_bytes))
+            if remaining:
+                history.pages.appendleft(evolve(page, records=remaining, size_bytes=page.size_bytes - freed_bytes))
             elif not history.pages:
                 del self.histories[history.principal]
 
@@ -181,7 +183,7 @@ class AuditTable:
             return Instant(pages[0].records[0].at + EVICTION_PROTECTION_S)
         if part.records < limit.records and part.size_bytes < limit.size_bytes:
             return None
-        pages = [page for one in part.histories.values() for page in one.list_protected_pages(now)]
+        pages = [page for history in part.histories.values() for page in history.list_protected_pages(now)]
         return (
             Instant(min(page.records[0].at for page in pages) + EVICTION_PROTECTION_S)
             if _is_partition_share_full(pages, limit)

@@ -52,7 +52,10 @@ class CsiVolumeTable:
         """Return the stored revisions that mount the volume, either by name or through its group."""
         services = {owner.service for owner in volume.owners}
         by_group = self.get_consumers(VOLUME_GROUP_PREFIX + volume.spec.group) if services else ()
-        return [*self.get_consumers(volume.id), *[one for one in by_group if one.spec.name.casefold() in services]]
+        return [
+            *self.get_consumers(volume.id),
+            *[revision for revision in by_group if revision.spec.name.casefold() in services],
+        ]
 
     def get_sources(self) -> Collection[str]:
         """Return a live view of the CSI mount sources in all stored revisions."""

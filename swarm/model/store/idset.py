@@ -47,9 +47,9 @@ def remove_id(ids: IdSet, id: str) -> IdSet:
     if isinstance(ids, str):
         assert ids == id, "the only ID in the set must be the ID that is being removed"
         return EMPTY_ID_SET
-    left = tuple([other for other in ids if other != id])
-    assert len(left) == len(ids) - 1, "the ID to remove must be in the index"
-    return left[0] if len(left) == 1 else left
+    remaining = tuple([other for other in ids if other != id])
+    assert len(remaining) == len(ids) - 1, "the ID to remove must be in the index"
+    return remaining[0] if len(remaining) == 1 else remaining
 
 
 def iter_ids(ids: IdSet) -> Iterable[str]:

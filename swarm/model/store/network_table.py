@@ -66,19 +66,19 @@ class NetworkTable:
         """
         if not task.networks:
             return None
-        found = [self.get_by_name(use.name) for use in task.networks]
-        return min(0 if network is None else compute_usable_node_number_max(network) for network in found)
+        networks = [self.get_by_name(use.name) for use in task.networks]
+        return min(0 if network is None else compute_usable_node_number_max(network) for network in networks)
 
     def requires_encryption(self, task: TaskSpec) -> bool:
         """Return True if any of the task's networks requires encryption between nodes."""
-        found = [self.get_by_name(use.name) for use in task.networks]
-        return any(network is not None and network.is_encrypted for network in found)
+        networks = [self.get_by_name(use.name) for use in task.networks]
+        return any(network is not None and network.is_encrypted for network in networks)
 
     def compute_required_version(self, task: TaskSpec) -> int:
         """Return the lowest protocol version that supports all of the task's networks and their options."""
-        found = [self.get_by_name(use.name) for use in task.networks]
+        networks = [self.get_by_name(use.name) for use in task.networks]
         return max(
-            (compute_network_version(network) for network in found if network is not None),
+            (compute_network_version(network) for network in networks if network is not None),
             default=FIRST_PROTOCOL_VERSION,
         )
 
@@ -105,7 +105,7 @@ class NetworkTable:
 
     def put_service(self, before: Service | None, after: Service | None) -> None:
         """Update the index of virtual IP numbers after a service has changed."""
-        old, new = ({} if one is None else one.numbers for one in (before, after))
+        old, new = ({} if service is None else service.numbers for service in (before, after))
         if old == new:
             return
         for key, number in old.items():

@@ -45,12 +45,8 @@ def format_author_name(view: StoreView, author: str) -> str:
     """Return the display name of a change's author: a node name, `anna@w1` for a user on a node, or `@anna` for a
     remote user.
     """
-    person, mark, node = author.rpartition("@")
-    return (
-        f"{person}@{format_node_name(view, NodeId(node))}"
-        if mark and person
-        else format_node_name(view, NodeId(author))
-    )
+    user, mark, node = author.rpartition("@")
+    return f"{user}@{format_node_name(view, NodeId(node))}" if mark and user else format_node_name(view, NodeId(author))
 
 
 def build_node_names(nodes: Iterable[Node]) -> dict[NodeId, str]:
@@ -64,10 +60,10 @@ def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
     """Return the display name of a revision's author. This is the node's name, preceded by the user's name if known, or
     `managers` if a planner created the revision.
     """
-    person, mark, node = author.rpartition("@")
+    user, mark, node = author.rpartition("@")
     if author and not mark and not is_id(author):
         return "managers"
-    return f"{person}{mark}{names.get(NodeId(node)) or node}"
+    return f"{user}{mark}{names.get(NodeId(node)) or node}"
 
 
 def _format_node_display_name(id: NodeId, hostname: str, is_shared: bool) -> str:

@@ -43,4 +43,4 @@ def find_missing_references(view: StoreView, task: TaskSpec) -> list[ObjectRefer
         Kind.FILE: view.files.find,
         Kind.NETWORK: view.networks.find,
     }
-    return [it for it in list_references(task) if find[it.kind](it.id) is None]
+    return [reference for reference in list_references(task) if find[reference.kind](reference.id) is None]

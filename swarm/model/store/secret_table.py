@@ -42,8 +42,8 @@ class FileTable:
         It is never a number that a stored revision references, because that revision would then get different content.
         """
         key = make_name_key(kind, name)
-        taken = [*(file.number for file in self._versions.get(key, ())), *self._consumers.get(key, ())]
-        return FileNumber(max(taken, default=0) + 1)
+        used_numbers = [*(file.number for file in self._versions.get(key, ())), *self._consumers.get(key, ())]
+        return FileNumber(max(used_numbers, default=0) + 1)
 
     def get_versions(self, kind: FileKind, name: str) -> tuple[ClusterFile, ...]:
         """Return the stored versions of a secret or config, in ascending order."""
@@ -61,10 +61,10 @@ class FileTable:
 
         Their order may differ between members.
         """
-        found: dict[str, Revision] = {}
+        consumers: dict[str, Revision] = {}
         for users in self._consumers.get(make_name_key(kind, name), {}).values():
-            found.update(users)
-        return found.values()
+            consumers.update(users)
+        return consumers.values()
 
     def get_consumers(self, file: ClusterFile) -> Collection[Revision]:
         """Return the stored revisions that use this exact version of a secret or config. The order may differ between
@@ -90,11 +90,11 @@ class FileTable:
         file = after if after is not None else before
         assert file is not None, "a change must have an old or a new object"
         key = make_name_key(file.kind, file.name)
-        versions = [it for it in self._versions.get(key, ()) if it.number != file.number]
+        versions = [version for version in self._versions.get(key, ()) if version.number != file.number]
         if after is not None:
             versions.append(after)
         if versions:
-            self._versions[key] = tuple(sorted(versions, key=lambda it: it.number))
+            self._versions[key] = tuple(sorted(versions, key=lambda version: version.number))
         else:
             del self._versions[key]
 

@@ -70,17 +70,17 @@ class Store(StoreTables):
         """Replace the store's content with a dump taken at `index`. Return events that describe the differences."""
         tables = StoreTables()
         tables.load(objects)
-        before = {(get_kind(it), it.id): it for it in self.dump()}
+        before = {(get_kind(obj), obj.id): obj for obj in self.dump()}
         events: list[Event] = []
         for after in tables.dump():
             kind = get_kind(after)
             old = before.pop((kind, after.id), None)
             if old != after:
                 events.append(_new_event(kind, old, after))
-        gone = [Event(kind, old, None) for (kind, _), old in before.items()]
+        deletions = [Event(kind, old, None) for (kind, _), old in before.items()]
         self.replace(tables, index)
         # A dump lists each object after those it references, so reversing the deletions reports dependents first.
-        return [*reversed(gone), *events]
+        return [*reversed(deletions), *events]
 
     def replace(self, tables: StoreTables, index: Version) -> None:
         """Complete a restore by adopting `tables`, which were loaded incrementally."""

@@ -86,10 +86,10 @@ def apply_advance(before: Task, change: Advance, index: Version) -> Task:
 
 def _inherit_running_at(new: TaskStatus, before: TaskStatus) -> TaskStatus:
     """Return `new` with the time at which the task started running, if that can be derived from `before`."""
-    began = before.running_at
-    if not began and before.state == RUNNING:
-        began = before.applied_at or before.at
-    return _copy_with_running_at(new, began) if began else new
+    running_at = before.running_at
+    if not running_at and before.state == RUNNING:
+        running_at = before.applied_at or before.at
+    return _copy_with_running_at(new, running_at) if running_at else new
 
 
 def validate_task_update(before: Task, after: Task) -> TransactionRefusal | None:

@@ -148,8 +148,8 @@ def _get_claim_amount(claim: GenericResource) -> int:
 
 
 def _decrement_count(counts: dict[Any, int], key: Any, amount: int) -> None:
-    left = counts[key] - amount
-    if left:
-        counts[key] = left
+    remaining = counts[key] - amount
+    if remaining:
+        counts[key] = remaining
     else:
         del counts[key]

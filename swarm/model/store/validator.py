@@ -219,11 +219,11 @@ class TransactionValidator:
 
     def _delete_unused_revisions(self, service: Service) -> None:
         stored = list(self._tables.revisions_of(service.id))
-        made = [it for it in self._overlay.values() if isinstance(it, Revision) and it.service_id == service.id]
-        for revision in {it.number: it for it in stored + made}.values():
-            kept = self._find_object(Kind.REVISION, revision.id)
-            if kept is not None and not self._count_revision_tasks(revision):
-                self._record_transition(Kind.REVISION, kept, None)
+        staged = [obj for obj in self._overlay.values() if isinstance(obj, Revision) and obj.service_id == service.id]
+        for revision in {candidate.number: candidate for candidate in stored + staged}.values():
+            existing = self._find_object(Kind.REVISION, revision.id)
+            if existing is not None and not self._count_revision_tasks(revision):
+                self._record_transition(Kind.REVISION, existing, None)
 
     def _resolve_assign(self, change: Assign) -> None:
         before = cast("Task | None", self._find_object(Kind.TASK, change.task_id))
@@ -244,11 +244,11 @@ class TransactionValidator:
 
     def _check_virtual_ip_numbers(self, service: Service) -> None:
         """Refuse the service if another service already has the same virtual IP host number on one of its networks."""
-        made = [it.id for it in self._overlay.values() if isinstance(it, Service)] if service.numbers else []
+        staged_ids = [obj.id for obj in self._overlay.values() if isinstance(obj, Service)] if service.numbers else []
         for key, number in service.numbers.items():
             holder = self._tables.networks.get_virtual_ip_owners(key).get(number)
             # The index shows the state before the transaction, so check each candidate against the overlay.
-            for id in (*made, *([] if holder is None else [holder])):
+            for id in (*staged_ids, *([] if holder is None else [holder])):
                 other = cast("Service | None", self._find_object(Kind.SERVICE, id))
                 if other is not None and other.id != service.id and other.numbers.get(key) == number:
                     text = f"service {other.spec.name} already has virtual IP number {number} on network {key}"
@@ -299,8 +299,8 @@ class TransactionValidator:
         if not file.version:
             return
         name = make_name_key(file.kind, file.name)
-        for known in (*self._tables.files.find_name_consumers(file.kind, file.name), *self._list_new_revisions()):
-            revision = cast("Revision | None", self._find_object(Kind.REVISION, known.id))
+        for candidate in (*self._tables.files.find_name_consumers(file.kind, file.name), *self._list_new_revisions()):
+            revision = cast("Revision | None", self._find_object(Kind.REVISION, candidate.id))
             if revision is None or revision.version <= file.version:
                 continue
             if any(make_name_key(use.kind, use.name) == name for use in revision.spec.task.files):
@@ -309,7 +309,7 @@ class TransactionValidator:
                 )
 
     def _list_new_revisions(self) -> list[Revision]:
-        return [it for it in self._overlay.values() if isinstance(it, Revision)]
+        return [obj for obj in self._overlay.values() if isinstance(obj, Revision)]
 
     def _check_not_in_use(self, kind: Kind, id: str, consumers: Iterable[Revision]) -> None:
         """Refuse to remove an object while a service may still start a task that uses it."""
@@ -329,8 +329,11 @@ class TransactionValidator:
 
     def _check_subnet(self, network: Network) -> None:
         """Refuse a network whose number is taken or whose subnets overlap another network's."""
-        made = {id: cast("Network | None", it) for (kind, id), it in self._overlay.items() if kind is Kind.NETWORK}
-        for other in (*[it for it in self._tables.networks.all() if it.id not in made], *filter(None, made.values())):
+        staged = {id: cast("Network | None", obj) for (kind, id), obj in self._overlay.items() if kind is Kind.NETWORK}
+        for other in (
+            *[stored for stored in self._tables.networks.all() if stored.id not in staged],
+            *filter(None, staged.values()),
+        ):
             if other.number == network.number:
                 text = f"network {other.name} already uses network number {other.number}"
                 raise _make_refusal_error(RefusalCode.EXISTS, Kind.NETWORK, network.id, text)
@@ -341,7 +344,7 @@ class TransactionValidator:
 
     def _check_single_cluster(self, cluster: Cluster) -> None:
         stored = self._tables.cluster
-        clusters = [it for (kind, _), it in self._overlay.items() if kind is Kind.CLUSTER and it is not None]
+        clusters = [obj for (kind, _), obj in self._overlay.items() if kind is Kind.CLUSTER and obj is not None]
         if stored is not None and (Kind.CLUSTER, stored.id) not in self._overlay:
             clusters.append(stored)
         if clusters:

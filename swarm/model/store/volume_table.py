@@ -85,7 +85,7 @@ class VolumeTable:
         The result may contain false positives, which avoids expanding the templates of every slot in the cluster.
         """
         stem = strip_digits(name)
-        found: dict[ServiceId, set[Slot] | None] = {
+        candidates: dict[ServiceId, set[Slot] | None] = {
             revision.service_id: find_candidate_slots(name)
             for revision in self._slotted_consumers_by_name_stem.get(stem, {}).values()
         }
@@ -94,8 +94,8 @@ class VolumeTable:
             *self._consumers_by_name_stem.get(stem, {}).values(),
             *self._consumers_by_name_stem.get(None, {}).values(),
         ):
-            found[revision.service_id] = None
-        return dict(sorted(found.items()))
+            candidates[revision.service_id] = None
+        return dict(sorted(candidates.items()))
 
     def get_sources(self) -> Collection[str]:
         """Return a live view of the local volume sources in all stored revisions."""

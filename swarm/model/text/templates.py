@@ -117,12 +117,12 @@ def expand_template(
         return text
     budget = ExpansionBudget() if budget is None else budget
     parts = _TemplateEvaluator(list(_split_segments(text, budget)), values, tables, budget)
-    found = parts.render_block(0)
+    expanded = parts.render_block(0)
     if parts.at < len(parts.parts):
         raise TemplateError(
             f"{truncate_input(parts.parts[parts.at].text)} has no matching {{{{if ...}}}}; {_ESCAPE_HINT}"
         )
-    return found
+    return expanded
 
 
 # --- literals and conditionals -------------------------------------------------------------------------------------
@@ -211,19 +211,19 @@ class _TemplateEvaluator:
 
     def render_block(self, depth: int) -> str:
         """Render the segments up to the `else` or `end` of the enclosing conditional."""
-        found: list[str] = []
+        output: list[str] = []
         while self.at < len(self.parts) and self.parts[self.at].keyword in ("", "if"):
             part = self.parts[self.at]
             self.at += 1
             if part.keyword:
-                found.append(self._render_conditional(part, part.tokens[1:], depth + 1))
+                output.append(self._render_conditional(part, part.tokens[1:], depth + 1))
             elif part.tokens:
-                found.append(
+                output.append(
                     _PlaceholderEvaluator(part.text, part.tokens, self.values, self.tables, self.budget).render()
                 )
             else:
-                found.append(part.text)
-        return "".join(found)
+                output.append(part.text)
+        return "".join(output)
 
     def _render_conditional(
         self, opening: _TemplateSegment, condition: tuple[_PlaceholderToken, ...], depth: int
@@ -275,10 +275,10 @@ class _PlaceholderEvaluator:
 
     def evaluate(self) -> TemplateValue:
         """Evaluate the whole placeholder and return its value."""
-        found = self._evaluate_pipeline(0)
+        value = self._evaluate_pipeline(0)
         if self.at < len(self.tokens):
             raise self._make_error_with_names(f": unexpected {quote_input(self.tokens[self.at].text)}")
-        return found
+        return value
 
     def charge(self, value: TemplateValue) -> TemplateValue:
         """Charge the length of `value` to the expansion budget, and return `value`. The length represents the cost of
@@ -299,11 +299,11 @@ class _PlaceholderEvaluator:
 
     def _evaluate_pipeline(self, depth: int) -> TemplateValue:
         """Evaluate `call | call`. The result of the first call becomes the last operand of the second."""
-        found = self._evaluate_call(depth, ())
+        value = self._evaluate_call(depth, ())
         while (token := self._peek_token()) is not None and token.text == "|" and token.kind == "sign":
             self.at += 1
-            found = self._evaluate_call(depth, (found,))
-        return found
+            value = self._evaluate_call(depth, (value,))
+        return value
 
     def _evaluate_call(self, depth: int, piped_operands: tuple[TemplateValue, ...]) -> TemplateValue:
         """Evaluate `function operand...`, or a single operand."""
@@ -334,7 +334,7 @@ class _PlaceholderEvaluator:
             case "raw":
                 return token.text[1:-1]
             case "text":
-                return re.sub(r"\\(.)", lambda found: _STRING_ESCAPES.get(found[1], found[0]), token.text[1:-1])
+                return re.sub(r"\\(.)", lambda match: _STRING_ESCAPES.get(match[1], match[0]), token.text[1:-1])
             case "sign" if token.text == "(":
                 value = self._evaluate_pipeline(depth + 1)
                 closing = self._peek_token()

@@ -158,4 +158,4 @@ class Volume:
     @property
     def nodes(self) -> list[NodeId]:
         """The IDs of the volume's primary nodes."""
-        return [home.node_id for home in self.homes]
+        return [primary.node_id for primary in self.homes]

@@ -42,8 +42,10 @@ def is_data_path(path: str) -> bool:
     """Return True if a host path may hold an application's own data. Return False for shared paths such as sockets,
     devices, configuration and logs.
     """
-    found = PurePosixPath(path)
-    return str(found) not in _SHARED_DIRECTORIES and not any(found.is_relative_to(each) for each in _SYSTEM_DIRECTORIES)
+    posix_path = PurePosixPath(path)
+    return str(posix_path) not in _SHARED_DIRECTORIES and not any(
+        posix_path.is_relative_to(directory) for directory in _SYSTEM_DIRECTORIES
+    )
 
 
 def is_local_volume(mount: Mount) -> bool:
@@ -87,11 +89,11 @@ def find_csi_mounts(spec: ServiceSpec) -> dict[str, bool]:
     """Return the CSI volumes that the service's tasks mount. Each key is a volume name or `group:NAME`, and its value
     is True if any mount of that volume is writable.
     """
-    runtime, found = spec.task.runtime, dict[str, bool]()
+    runtime, writable_by_source = spec.task.runtime, dict[str, bool]()
     for mount in runtime.mounts if type(runtime) is ContainerSpec else ():
         if mount.type is MountType.CLUSTER:
-            found[mount.source] = found.get(mount.source, False) or not mount.read_only
-    return found
+            writable_by_source[mount.source] = writable_by_source.get(mount.source, False) or not mount.read_only
+    return writable_by_source
 
 
 def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> dict[str, str]:
@@ -100,7 +102,7 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
     Each slot may have its own volume, as in `data-{{.Task.Slot}}`. A volume that is named after a node or a task is
     never used elsewhere, so it is omitted.
     """
-    found: dict[str, str] = {}
+    sources_by_name: dict[str, str] = {}
     for source in sorted(find_local_volumes(spec)):
         values: dict[str, TemplateValue] = {
             "Service": {"ID": str(service_id), "Name": spec.name, "Labels": dict(spec.labels)},
@@ -108,8 +110,8 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
         }
         # Node and task placeholders have no value here, so they raise, which skips the volume.
         with suppress(TemplateError):
-            found[expand_template(source, values)] = source
-    return found
+            sources_by_name[expand_template(source, values)] = source
+    return sources_by_name
 
 
 def has_only_slot_and_service_placeholders(source: str) -> bool:

@@ -134,8 +134,8 @@ def add_share_credentials(options: Mapping[str, str], content: str) -> dict[str,
                 f"the Docker Engine would read part of line {number} as a mount flag; choose another password"
             )
         login.append(f"{name}={value.replace(',', ',,')}")
-    shown = strip_credentials_option(options)
-    return {**shown, "o": ",".join(filter(None, [shown.get("o", ""), *login]))}
+    public_options = strip_credentials_option(options)
+    return {**public_options, "o": ",".join(filter(None, [public_options.get("o", ""), *login]))}
 
 
 def _find_secret(name: str, files: Iterable[FileReference]) -> FileReference | None:

@@ -103,12 +103,12 @@ def _release_confirmed_reads(state: RaftState) -> None:
     )
     while state.read_rounds and state.read_rounds[0].number <= confirmed:
         answered = state.read_rounds.popleft()
-        for who, context in answered.reads:
-            if who == state.id:
+        for reader_id, context in answered.reads:
+            if reader_id == state.id:
                 state.reads.append(ReadState(context, answered.commit))
             else:
-                reader = state.progress.get(who)
+                reader = state.progress.get(reader_id)
                 if reader is not None:  # The follower cannot apply the entries until it knows that they are committed.
                     reader.wanted_commit = answered.commit
-                    maybe_send_commit(state, who, reader)
-                state.send(ReadReply(who, state.id, state.term, context, answered.commit))
+                    maybe_send_commit(state, reader_id, reader)
+                state.send(ReadReply(reader_id, state.id, state.term, context, answered.commit))

@@ -26,9 +26,9 @@ from swarm.raft.state import RaftState
 # --- leader --------------------------------------------------------------------------------------------------------
 def send_pending_appends(state: RaftState) -> None:
     """Send each member the entries that it is missing, up to its in-flight limit."""
-    last, own = state.log.last_index, state.id
+    last, own_id = state.log.last_index, state.id
     for raft_id, progress in state.progress.items():
-        if raft_id == own or progress.state is ProgressState.SNAPSHOT:
+        if raft_id == own_id or progress.state is ProgressState.SNAPSHOT:
             continue
         if progress.next <= last or progress.state is ProgressState.PROBE:
             _send_appends(state, raft_id, progress)
@@ -97,8 +97,8 @@ def _is_commit_urgent(state: RaftState, progress: FollowerProgress) -> bool:
     """Return True if the leader should send the member the commit index immediately. This is the case when a read on
     that member, or proposals from a previous leader's term, are waiting for the commit index.
     """
-    wanted = max(state.first_own, progress.wanted_commit)
-    return progress.commit_sent < wanted and read_index.needs_commit_update(state, progress)
+    required_commit = max(state.first_own, progress.wanted_commit)
+    return progress.commit_sent < required_commit and read_index.needs_commit_update(state, progress)
 
 
 def compute_ticks_until_due(state: RaftState) -> int:
@@ -163,10 +163,10 @@ def advance_commit(state: RaftState) -> None:
 
 def on_persisted(state: RaftState) -> None:
     """Advance the leader's own match index to its durable index, and commit if possible."""
-    own = state.progress.get(state.id)
-    if own is not None and state.log.persisted > own.match:
-        own.match = state.log.persisted
-        own.next = own.match + 1
+    own_progress = state.progress.get(state.id)
+    if own_progress is not None and state.log.persisted > own_progress.match:
+        own_progress.match = state.log.persisted
+        own_progress.next = own_progress.match + 1
     advance_commit(state)
 
 

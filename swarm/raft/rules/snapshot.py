@@ -115,8 +115,8 @@ def compact_log(state: RaftState, kept_entries: int) -> Index:
             for progress in state.progress.values()
             if progress.active and not progress.differs_at
         ]
-        held = max(min(needed, default=through), log.last_index - config.compaction_hold_entries)
-        through = min(through, held)
+        retention_index = max(min(needed, default=through), log.last_index - config.compaction_hold_entries)
+        through = min(through, retention_index)
     log.compact(through)
     return log.base_index
 

@@ -222,8 +222,8 @@ def _validate_frame(frame: object) -> bool:
     length_min, types = shape
     if len(frame) < length_min:
         raise FrameError(f"{FRAME_KIND_NAMES[kind]} frame has {len(frame)} elements, expected at least {length_min}")
-    for element, wanted in zip(frame, types, strict=False):
-        if not isinstance(element, wanted) or (wanted is int and type(element) is bool):
+    for element, expected_type in zip(frame, types, strict=False):
+        if not isinstance(element, expected_type) or (expected_type is int and type(element) is bool):
             raise FrameError(
                 f"{FRAME_KIND_NAMES[kind]} frame has an element of unexpected type {type(element).__name__}"
             )

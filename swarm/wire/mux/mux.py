@@ -160,10 +160,10 @@ class Mux:
 
     def cancel(self, call: int, reason: str) -> bool:
         """Cancel an outgoing call, which then produces no more events. Return False if it has already finished."""
-        ours = self._outgoing.get(call)
-        if ours is None or ours.state is MuxState.CANCELLED:
+        outgoing = self._outgoing.get(call)
+        if outgoing is None or outgoing.state is MuxState.CANCELLED:
             return False
-        self._cancel_call(ours, reason)
+        self._cancel_call(outgoing, reason)
         return True
 
     def mark_consumed(self, call: int, size: int) -> None:
@@ -235,11 +235,11 @@ class Mux:
             # number of a call that is not open shows whether it has finished or was never used.
             if state is MuxState.UP and OPEN <= kind <= CANCEL:
                 number: int = frame[CALL_NUMBER_INDEX]
-                ours = (number & 1) == self._parity
-                call = (self._outgoing if ours else self._incoming).get(number)
+                is_outgoing = (number & 1) == self._parity
+                call = (self._outgoing if is_outgoing else self._incoming).get(number)
                 if call is not None:
                     state = call.state
-                elif ours and number:
+                elif is_outgoing and number:
                     state = MuxState.OURS_GONE if number < self._next_call_number else MuxState.OURS_UNUSED
                 else:
                     new = number > self._last_incoming_number or (

@@ -97,7 +97,7 @@ class LeaderForwarding:
             give_up_at, backoff = trio.current_time() + LEADER_WAIT_TIMEOUT_S, Backoff(RETRY_DELAY_S, RETRY_DELAY_MAX_S)
             while True:
                 # Take the event before the attempt, so that a leader change during the attempt is not missed.
-                news = self._leader_changed
+                leader_changed = self._leader_changed
                 try:
                     if self._router.leading:
                         return self._router.deliver(authorized_call)
@@ -113,7 +113,7 @@ class LeaderForwarding:
                     if await self._try_forward(link, authorized_call, give_up_at):
                         return None
                 with trio.move_on_after(backoff.next_delay_s()):
-                    await news.wait()
+                    await leader_changed.wait()
                     backoff.reset()
 
     async def _try_forward(self, link: Link, authorized_call: AuthorizedCall, give_up_at: float) -> bool:

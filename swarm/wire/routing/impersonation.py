@@ -63,11 +63,11 @@ class ImpersonatingClient:
         """Subscribe to a stream whose items are redacted for the user."""
         actor, veil = await self._authorize_and_route(request)
         if isinstance(actor, LocalRef):
-            async with actor.stream(request, caller=self.caller) as inlet:
-                yield _RedactedStream(inlet, veil)
+            async with actor.stream(request, caller=self.caller) as stream:
+                yield _RedactedStream(stream, veil)
         else:
-            async with actor.stream(request) as inlet:
-                yield inlet
+            async with actor.stream(request) as stream:
+                yield stream
 
     @property
     def caller(self) -> Caller:

@@ -216,11 +216,11 @@ class Links:
     async def _run_connection(
         self, link: Link, connection: Connection, transport: Transport, initial_frames: Sequence[Frame]
     ) -> None:
-        why = "this node is stopping"
+        reason = "this node is stopping"
         try:
-            why = await connection.run(transport, initial_frames)
+            reason = await connection.run(transport, initial_frames)
         finally:
-            link.on_connection_stopped(why)
+            link.on_connection_stopped(reason)
 
     async def _supervise_link(self, link: Link) -> None:
         try:

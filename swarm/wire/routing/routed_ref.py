@@ -101,8 +101,8 @@ class RoutedRef:
             )
         else:
             opening = (await self._get_leader_ref(declaration)).stream(request, window=window)
-        async with opening as inlet:
-            yield inlet
+        async with opening as stream:
+            yield stream
 
     async def _get_leader_ref(self, declaration: WireMessage) -> RemoteRef:
         link = await self._router.get_leader_link(declaration)

@@ -130,16 +130,16 @@ class WebsocketNet:
         try:
             async with trio.open_nursery() as nursery:
                 listener = WebsocketListener(self, self._streams.local_address(listeners[0]))
-                for each in listeners:
-                    nursery.start_soon(listener.run, each, nursery)
+                for raw_listener in listeners:
+                    nursery.start_soon(listener.run, raw_listener, nursery)
                 try:
                     yield listener
                 finally:
                     nursery.cancel_scope.cancel()
         finally:
             # Close outside the nursery: awaiting in a canceled one raises `Cancelled`, which hides the real exception.
-            for each in listeners:
-                await trio.aclose_forcefully(each)
+            for raw_listener in listeners:
+                await trio.aclose_forcefully(raw_listener)
 
     async def accept(self, raw_stream: ByteStream) -> WebsocketTransport:
         """Perform the TLS and websocket handshakes as the server. Raise `TransportClosed` with the reason on

@@ -109,14 +109,14 @@ class TlsStream(trio.abc.Stream):
         size = 0
         try:
             while size < limit and (incoming.pending or self._may_have_plaintext):
-                wanted = min(limit - size, TLS_RECORD_BYTES_MAX)
-                part = session.read(wanted)
+                read_size = min(limit - size, TLS_RECORD_BYTES_MAX)
+                part = session.read(read_size)
                 if not part:  # the peer's close_notify; the next read reports it again
                     self._may_have_plaintext = True
                     if not parts:
                         return None
                     break
-                self._may_have_plaintext = len(part) == wanted
+                self._may_have_plaintext = len(part) == read_size
                 size += len(part)
                 parts.append(part)
         except ssl.SSLWantReadError:
