@@ -193,7 +193,7 @@ def _find_next_move(
     for source in sorted(movable.keys() & loads.keys(), key=lambda id: (loads[id], id), reverse=True):
         if source != target and _improves_balance(loads[source], loads[target], paths[source], paths[target]):
             source_count, target_count = counts[source], counts[target]
-            all_tasks = f"tasks of all services: {loads[source][-1]} and {loads[target][-1]}"
+            all_tasks = f"tasks of all services: {loads[source][-1]} on the old node, {loads[target][-1]} on the new"
             reason = f"tasks of this service: {source_count} on the old node, {target_count} on the new; {all_tasks}"
             if left_behind := list_untracked_state(view, movable[source]):
                 reason += f"; leaves behind {format_list([str(state) for state in left_behind])}"

@@ -110,7 +110,7 @@ def test_one_task_moves_at_a_time_and_the_new_one_runs_first() -> None:
     assert (move.source, move.target, move.why) == (
         "n1",
         "n2",
-        "tasks of this service: 4 on the old node, 0 on the new; tasks of all services: 4 and 0",
+        "tasks of this service: 4 on the old node, 0 on the new; tasks of all services: 4 on the old node, 0 on the new",
     )
     world.broken.add("1")
     world.commit(start_task_move(move))

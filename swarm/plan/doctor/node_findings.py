@@ -148,7 +148,8 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
     yield from findings
     if examined_node.node.id in baseline.holders and not machine.has_watchdog:
         text = (
-            "no watchdog reboots the host if it hangs, so a task that must never run twice could resume there afterward"
+            "this host has no watchdog: if it hangs and later resumes, an --at-most-one task could run concurrently "
+            "with its replacement"
         )
         yield examined_node.make_finding(Check.WATCHDOG, text, ENABLE_WATCHDOG_COMMAND, is_suggestion=True)
     # A missing tool already explains the missing capabilities.
@@ -244,7 +245,7 @@ def _check_clock_and_certificate(
             f"this node's clock is {abs(ahead_s):,.1f} s {direction} the other nodes (margin of error: {error_s:.2g} s)"
         )
         if ahead_s < -CERTIFICATE_BACKDATE_S or now + ahead_s > validity.not_after:
-            text += ", so the node rejects valid certificates"
+            text += "; as a result, the node rejects valid certificates as expired or not yet valid"
         yield examined_node.make_finding(Check.CLOCK, text, "timedatectl set-ntp true")
     if now >= validity.not_after:
         text = "this node's certificate has expired, so it cannot connect to other nodes"

@@ -95,7 +95,10 @@ def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[t
     if health is None or find_lost_primary(view, volume) is not None:
         return
     if copies.failure is not None:
-        yield f"could not be copied {format_span(now - copies.failure.at)} ago: {copies.failure.error}", volume.nodes
+        yield (
+            f"had a failed copy attempt {format_span(now - copies.failure.at)} ago: {copies.failure.error}",
+            volume.nodes,
+        )
     holders = [copy.node_id for copy in health.available]
     is_being_added = copies.round is not None and copies.round.target not in holders
     if copies.kept and len(holders) < health.rule.count and not is_being_added:
@@ -162,7 +165,7 @@ def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, 
             yield f"is not being copied: {reason}", volume.nodes
     for lost in copies.lost:
         if lost.error:
-            yield f"has older data on {lost.hostname} that could not be set aside: {lost.error}", [lost.node_id]
+            yield f"has stale data on {lost.hostname} that could not be set aside: {lost.error}", [lost.node_id]
 
 
 def check_waiting_tasks(

@@ -74,7 +74,7 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
     if is_unschedulable(first_task):
         return f"{slot_name}{others} cannot be placed: {first_task.status.error}"
     if first_task.wait_text:
-        return f"{slot_name}{others} is {first_task.wait_text}, which is not making progress"
+        return f"{slot_name}{others} is {first_task.wait_text}; the dependency is not making progress"
     is_done = first_task.status.state is TaskState.COMPLETE
     job = ": to run a program that exits on its own, create a job with `--mode replicated-job`" if is_done else ""
     return f"{slot_name}{others} {describe_termination(first_task)} repeatedly{job}"

@@ -104,7 +104,7 @@ def _authorize_file_content_change(view: StoreView, user: User, file: ClusterFil
         name = service.spec.name
         if not owns_name(user, name):
             hint = f"ask an admin to make the change, or to give service {name} its own {file.kind.value}"
-            text = f"{user.name} may not {action} {name} of another stack uses it"
+            text = f"{user.name} may not {action} {name} uses it and belongs to another stack"
             raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
         refuse_requirements(user, find_root_access(view, user, service.spec), f"{action} {name} uses it and has")
 

@@ -237,7 +237,7 @@ def _warn_about_chosen_subnet(network: Network) -> Iterator[str]:
         )
     if (containers := compute_containers_max(network)) < CONTAINERS_PER_NODE_WARNING_THRESHOLD:
         yield (
-            f"subnet {subnet} only has addresses for {containers} containers on each of "
+            f"subnet {subnet} has addresses for only {containers} containers per node, on up to "
             f"{compute_node_number_max(network)} nodes"
         )
 

@@ -91,7 +91,7 @@ def remove_node(
         if node.status.state is not NodeState.READY:
             hint = f"try again in {SAFE_REPLACEMENT_DELAY_S:.0f} s: a disconnected node kills these tasks itself"
         text = (
-            f"node {name} may still run tasks that must never run twice (--at-most-one): "
+            f"node {name} may still run tasks of services that use --at-most-one: "
             f"{names or 'tasks of a removed service'}"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -51,9 +51,7 @@ def _describe_requirement(requirement: Requirement) -> str:
 def _suggest_remedies(user: User, requirement: Requirement, service: str) -> list[str]:
     hints = []
     if requirement.privilege is None and user.stacks:
-        hints.append(
-            f"a name must be the name of one of your stacks or start with a stack name, like {user.stacks[0]}_NAME"
-        )
+        hints.append(f"names must match one of your stack names or use one as a prefix, as in {user.stacks[0]}_NAME")
     if service and not requirement.is_root_equivalent and requirement.option != "--name":
         hints.append(
             f"an admin can add the setting with `swarm svc update {service}`; you may then keep that setting in later deploys"

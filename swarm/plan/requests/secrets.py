@@ -76,7 +76,7 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
         raise SwarmError(ErrorCode.INVALID, text)
     driver = newest.driver if request.driver is None else request.driver
     if request.driver is None and driver and request.data:
-        text = f"secret {newest.name} gets its content from driver {newest.driver} and must be changed there"
+        text = f"secret {newest.name} gets its content from driver {newest.driver}; change it in the driver's backend"
         raise SwarmError(
             ErrorCode.INVALID,
             text,
@@ -186,7 +186,7 @@ def _check_transaction_size(file: ClusterFile, transaction: Transaction, service
     file_label, new_name = f"{file.kind.value} {file.name}", f"{file.name}-{file.number}"
     raise SwarmError(
         ErrorCode.INVALID,
-        f"the new content of {file_label} and the update of {service_count} services that use it total {size} bytes; the "
+        f"updating {file_label} and the {service_count} services that use it requires {size} bytes; the "
         f"limit for one change is {ENTRY_BYTES_MAX} bytes",
         {
             "hint": f"run `swarm {file.kind.value} create {new_name} FILE`, then `swarm svc update NAME "

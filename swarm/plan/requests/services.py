@@ -131,7 +131,7 @@ def _warn_about_ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
     """
     for text in spec.task.placement.preferences:
         if not normalize_spread_label(text) and text.lower() not in ("node.id", "node.hostname"):
-            yield f"tasks are not spread over {quote_input(text)}, which is not a label: use spread=node.labels.NAME"
+            yield f"placement preference {quote_input(text)} is ignored because it is not a label: use spread=node.labels.NAME"
 
 
 def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list[str]:
@@ -159,7 +159,7 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
     missing = [name for name in limits if kind == PROCESS_RUNTIME_KIND and not _is_limit_enforced(view, name)]
     if missing:
         return [
-            f"no node can currently enforce these limits on a whole task: {', '.join(missing)}; this requires "
+            f"no node can currently enforce these limits across all processes of a task: {', '.join(missing)}; this requires "
             "a daemon that runs as root or in a writable cgroup"
         ]
     return []

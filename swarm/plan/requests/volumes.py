@@ -238,8 +238,8 @@ def _require_at_most_one(view: StoreView, name: str) -> None:
         if not (service.spec.at_most_one or is_external or isinstance(service.spec.mode, ReplicatedJob)):
             service_name = service.spec.name
             text = (
-                f"service {service_name} would keep running on a disconnected node, so it would run twice after a "
-                "failover to the volume's copy"
+                f"service {service_name} would keep running on a disconnected node, so two instances would run "
+                "concurrently after a failover to the volume's copy"
             )
             hint = f"run `swarm svc update {service_name} --at-most-one`, so that a disconnected node stops the task"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -180,7 +180,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
     best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
     if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_step(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
-        outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "takes its place"
+        outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"
         for task in stale:
             repair.stop(task, code, f"{word}: {shorten_id(best.id)} {outcome}")
         old, stale = None, []

@@ -115,7 +115,7 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
             "of the volume until the move has finished"
         )
     if any(lost.node_id == node.id and not lost.is_set_aside for lost in volume.copies.lost):
-        return f"volume {volume.name} has older data on this node, which is being set aside"
+        return f"waiting for the stale data of volume {volume.name} on this node to be set aside"
     return ""
 
 
@@ -140,7 +140,7 @@ def _check_first_use(view: StoreView, volume: Volume, node: Node, *, is_owned: b
         or (directory.is_empty and has_other_data)
     ):
         remedy = f"run `swarm volume update {volume.name} --home NODE` to name the node that has the data"
-        return f"external volume {volume.name} has only old data or replicas on this node; {remedy}"
+        return f"external volume {volume.name} has only stale data or replicas on this node; {remedy}"
     return ""
 
 

@@ -111,7 +111,7 @@ def _find_primary_event(
         if not any(generation.descends_from(other) for other in earlier):
             return None
         node_name = primary.hostname or "a node that has not reported yet"
-        text = f"the newest data is generation {generation.number} on {node_name}, not the data on {former_primary}"
+        text = f"generation {generation.number} on {node_name} supersedes the data on {former_primary}"
         return VolumeEvent(VolumeAction.FOLLOW, primary.node_id, text)
 
     promotion = primary.promotion
@@ -142,7 +142,7 @@ def _find_quarantine_events(view: StoreView, old_volume: Volume, new_volume: Vol
     if old_volume.verification is not None:
         return  # A restore clears the list of directories, so all of them look new.
     for node_id, name in sorted(_list_quarantined_directories(new_volume) - _list_quarantined_directories(old_volume)):
-        text = f"earlier data on {format_node_name(view, node_id)} is kept as the volume {name}"
+        text = f"the previous data on {format_node_name(view, node_id)} was preserved as volume {name}"
         yield VolumeEvent(VolumeAction.SET_ASIDE, node_id, text)
 
 

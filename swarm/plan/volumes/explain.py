@@ -84,7 +84,7 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
         recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
         return VolumeLoss(
             f"{text}; there is no copy",
-            f"{recovery_hint}, or run `swarm volume update {volume.name} --home NODE` with the node that has the data",
+            f"{recovery_hint}, or run `swarm volume update {volume.name} --home NODE`, where NODE has the data",
         )
     copy = max(replicas, key=lambda copy: copy.at)
     text += f"; newest copy: {copy.hostname}, {format_span(now - copy.at)} old"
@@ -101,7 +101,7 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     if merge_replication_rules(group).on_loss is FailoverPolicy.COPY and is_replica_too_old(view, group, usable):
         text += f", which is more than --copy-max-age allows ({format_span(merge_replication_rules(group).effective_max_age_s)})"
     elif merge_replication_rules(group).on_loss is FailoverPolicy.COPY:
-        text += f", which will be used once {node_name} is known to have stopped its tasks"
+        text += f"; failover will start once {node_name} is known to have stopped its tasks"
         specs = [view.spec_of(task) for member in group for task in find_unfinished_consumers(view, member.name)]
         if all(spec is not None and spec.at_most_one for spec in specs):
             return VolumeLoss(text, "")  # their leases expire without an operator

@@ -201,7 +201,7 @@ def _find_reason_to_abort(view: StoreView, group: Iterable[Volume], now: Instant
             late = (
                 "the volume's tasks did not stop in time"
                 if move.step is VolumeMovePhase.STOPPING
-                else "the final copy pass timed out"
+                else "the final data transfer timed out"
             )
             return move.error or late
     return ""

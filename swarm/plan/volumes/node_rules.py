@@ -103,8 +103,8 @@ def check_start_without_leader(directories: Iterable[VolumeDirectory]) -> str:
             and directory.marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING)
         ):
             return (
-                f"volume {directory.volume} is {directory.marker.role.value} on this node, "
-                "not the primary directory; upgrade the managers"
+                f"volume {directory.volume} is marked as {directory.marker.role.value} on this node, "
+                "not as primary; upgrade the managers"
             )
     return ""
 

@@ -238,7 +238,7 @@ def _exclude_nodes_with_stale_data(view: StoreView, volume: Volume | None) -> Vo
         return None
     where = format_list(sorted(format_node_name(view, id) for id in excluded))
     return VolumeAffinity(
-        frozenset([node.id for node in view.nodes()]) - excluded, f"volume {volume.name} has older data on {where}"
+        frozenset([node.id for node in view.nodes()]) - excluded, f"volume {volume.name} has stale data on {where}"
     )
 
 

@@ -46,7 +46,7 @@ def find_reason_to_keep(volume: Volume, directory: VolumeDirectory) -> str:
     if directory.marker.role is DirectoryRole.OPAQUE:
         return "is not managed by its node; use `docker volume rm` there"
     if any(is_primary_of(directory, primary.generation) for primary in volume.homes):
-        return "has the primary directory's generation, and may be the same disk"
+        return "has the same generation as the primary directory and may be on the same disk"
     copies = volume.copies
     holders = {copy.node_id for copy in copies.kept} | ({copies.round.target} if copies.round else set())
     is_replica = directory.marker.role is DirectoryRole.REPLICA or directory.marker.snapshot in [

@@ -232,7 +232,7 @@ def _confirm_promotion(volume: Volume, primary: VolumePrimary) -> VolumePrimary:
         return primary
     # The node found a primary that it had not reported, as when two nodes share an engine.
     if is_generation_superseded(volume, marker.generation):
-        return evolve(primary, promotion=evolve(promotion, error="the node has older data of this volume"))
+        return evolve(primary, promotion=evolve(promotion, error="the volume's data on this node is stale"))
     return evolve(primary, generation=marker.generation, promotion=None)
 
 

@@ -37,4 +37,4 @@ def find_scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     if before == 1:
         tasks = [task for task in view.tasks_of_service(service.id) if task.is_live]
         if states := sorted({str(state) for task in tasks for state in list_untracked_state(view, task)}):
-            yield f"new replicas of {spec.name} may start without the data of the existing one: {format_list(states)}"
+            yield f"new replicas of {spec.name} may start without the existing replica's data: {format_list(states)}"

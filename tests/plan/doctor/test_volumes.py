@@ -149,7 +149,7 @@ def test_failed_failover_and_failed_quarantine_are_reported() -> None:
     assert problems(world) == [f"volume data is lost, and failover to its copy on {other} failed: read-only"]
     world.go_on()
     world.commit_all(apply_quarantine_report(world.store, "data", NodeId(home), "", "in use"))
-    assert f"volume data has older data on {home} that could not be set aside: in use" in problems(world)
+    assert f"volume data has stale data on {home} that could not be set aside: in use" in problems(world)
 
 
 def test_failed_unmount_is_reported() -> None:

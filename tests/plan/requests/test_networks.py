@@ -217,7 +217,7 @@ def test_network_gets_its_options_and_the_clusters_data_path_port(world: Network
     with pytest.raises(SwarmError, match="MTU 100 is not between 576 and"):
         network_requests.build_network(world.store, CreateNetwork("x", mtu=100), NOW)
     _, (warning,) = network_requests.build_network(world.store, CreateNetwork("small", "192.168.5.0/24"), NOW)
-    assert warning == "subnet 192.168.5.0/24 only has addresses for 13 containers on each of 15 nodes"
+    assert warning == "subnet 192.168.5.0/24 has addresses for only 13 containers per node, on up to 15 nodes"
 
 
 def test_publishing_ports_on_internal_only_networks_warns(world: NetworksWorld) -> None:

@@ -86,7 +86,7 @@ def test_process_limits_that_no_node_enforces_cause_a_warning(world: World) -> N
     limited = web(task=TaskSpec(ProcessSpec(("sleep", "9")), resources=limits))
     world.node("a")
     (warning,) = check_spec(world.store, limited)
-    assert "whole task: cpu, memory;" in warning and "root" in warning
+    assert "all processes of a task: cpu, memory;" in warning and "root" in warning
     plugins = (("limit", "process/cpu"), ("limit", "process/memory"))
     world.node("b", description=NodeDescription(hostname="b", executors=("process",), plugins=plugins))
     assert check_spec(world.store, limited) == ()

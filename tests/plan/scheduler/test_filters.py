@@ -458,7 +458,7 @@ def test_node_too_old_for_the_task_is_not_used_until_upgraded() -> None:
     (id,), (plain,) = world.tasks("web", 1), world.tasks("plain", 1)
     world.run()
     assert world.where(plain) == "n1"
-    assert world.error(id) == "no suitable node (an older version of swarm on 1 node)"
+    assert world.error(id) == "no suitable node (swarm version too old on 1 node)"
     world.node("n1")
     world.run()
     assert world.where(id) == "n1"
@@ -478,9 +478,7 @@ def test_older_node_is_not_used_for_address_bound_ports_or_internal_networks() -
     ids = {name: world.tasks(name, 1)[0] for name in ("local", "open", "db", "web")}
     world.run()
     assert [name for name, id in ids.items() if world.where(id) == "n1"] == ["open", "web"]
-    assert (
-        world.error(ids["local"]) == world.error(ids["db"]) == "no suitable node (an older version of swarm on 1 node)"
-    )
+    assert world.error(ids["local"]) == world.error(ids["db"]) == "no suitable node (swarm version too old on 1 node)"
 
 
 @pytest.mark.parametrize(

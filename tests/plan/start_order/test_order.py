@@ -324,7 +324,10 @@ def test_cycle_stalls_services_but_cycle_of_completed_jobs_blocks_nothing() -> N
     world.create(spec_with_dependencies("web", "app"))
     world.create(spec_with_dependencies("app", "web"))
     world.run()
-    assert get_progress(world).hopeless == "web.1 is waiting for app: 0 of 1 running, which is not making progress"
+    assert (
+        get_progress(world).hopeless
+        == "web.1 is waiting for app: 0 of 1 running; the dependency is not making progress"
+    )
     for name, other in (("one", "two"), ("two", "one")):
         world.create(spec(name, mode=ReplicatedJob()))
         world.run()

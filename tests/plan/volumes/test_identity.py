@@ -139,7 +139,9 @@ def test_final_pass_that_hangs_or_fails_restarts_the_service_at_the_source(error
         )
     assert world.where() == []
     world.pass_time(limit_s + 1)
-    assert world.where() == ["w1"] and world.volume().move_failure.error == (error or "the final copy pass timed out")
+    assert world.where() == ["w1"] and world.volume().move_failure.error == (
+        error or "the final data transfer timed out"
+    )
 
 
 def test_drain_pauses_after_an_aborted_move_and_then_tries_another_node():

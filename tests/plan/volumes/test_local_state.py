@@ -175,7 +175,7 @@ def test_scale_up_warns_of_empty_volumes() -> None:
         "a new replica of db on another node starts with a separate, empty volume",
     )
     assert get_scaling_warnings(make_container_spec(Mount("/d")), 2) == (
-        "new replicas of db may start without the data of the existing one: anonymous volume at /d",
+        "new replicas of db may start without the existing replica's data: anonymous volume at /d",
     )
 
 

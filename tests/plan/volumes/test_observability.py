@@ -171,10 +171,10 @@ def test_a_missing_primary_is_one_finding(cluster: Cluster) -> None:
 
 def test_following_newer_data_and_setting_old_data_aside_emit_events(cluster: Cluster) -> None:
     cluster.report(W2, make_directory("primary", derive_generation("newer", [CURRENT], ())))
-    assert cluster.take_events() == ["follow: the newest data is generation 3 on w2, not the data on w1"]
+    assert cluster.take_events() == ["follow: generation 3 on w2 supersedes the data on w1"]
     cluster.report(W1, evolve(make_directory("superseded"), set_aside_as="data.lost-1"))
     cluster.update(move_failure=None)
-    assert cluster.take_events() == ["set-aside: earlier data on w1 is kept as the volume data.lost-1"]
+    assert cluster.take_events() == ["set-aside: the previous data on w1 was preserved as volume data.lost-1"]
 
 
 def test_failover_event_has_its_own_timestamp_and_the_snapshot_age(cluster: Cluster) -> None:
@@ -268,7 +268,7 @@ def test_stale_replica_and_abandoned_round_are_findings(cluster: Cluster) -> Non
         copies=evolve(cluster.volume.copies, failure=ReplicationFailure("the pause took too long", cluster.now))
     )
     assert cluster.list_findings() == [
-        "volume data could not be copied 0 s ago: the pause took too long",
+        "volume data had a failed copy attempt 0 s ago: the pause took too long",
         "volume data should be copied every 60 s, but its copy on w2 is 8 min old",
     ]
 

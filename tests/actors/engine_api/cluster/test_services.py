@@ -135,7 +135,7 @@ def test_non_label_spread_warns_and_zero_restart_window_round_trips() -> None:
         sent["TaskTemplate"]["Placement"] = {"Preferences": [{"Spread": {"SpreadDescriptor": "shelf"}}]}
         sent["TaskTemplate"]["RestartPolicy"] = {"Condition": "on-failure", "Window": 0}
         warnings = (await docker.post("/services/create", sent))["Warnings"]
-        assert any("not spread over 'shelf'" in warning for warning in warnings)
+        assert any("placement preference 'shelf' is ignored" in warning for warning in warnings)
         shown = (await docker.get("/services/web"))["Spec"]["TaskTemplate"]
         assert shown["Placement"] == sent["TaskTemplate"]["Placement"]
         assert shown["RestartPolicy"]["Window"] == 0
