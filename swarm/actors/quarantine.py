@@ -14,8 +14,8 @@ log = logging.getLogger(__name__)
 ERROR_LENGTH_MAX = 200
 """The maximum number of characters to show of an exception's message, which may contain arbitrary user input."""
 _QUARANTINE_REASON = (
-    "quarantined: the managers hit an internal error while planning this object, and will not change it until "
-    "it is updated with `swarm svc update` or the leader runs another version of swarm"
+    "quarantined: the managers hit an internal error while planning this object, and will skip the object until "
+    "it is updated with `swarm svc update` or the leader runs a different version of swarm"
 )
 
 

@@ -275,9 +275,7 @@ def _start_or_replace(faults: Faults, name: str) -> None:
     started = faults.cluster.attempt_up(name)
     if started.returncode:
         # The lost part may have contained all of a young log.
-        assert re.search("is damaged.*join it again|log of this manager is missing.*join again", started.stderr), (
-            started.stderr
-        )
+        assert re.search("is damaged.*join it again|Raft log is missing.*join again", started.stderr), started.stderr
         faults.counts["refused a damaged log"] += 1
         _replace(faults, name)
 

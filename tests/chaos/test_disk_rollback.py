@@ -84,7 +84,8 @@ def test_two_of_three_managers_elect_no_leader_after_one_lost_writes() -> None:
         cluster.restart("m2")
         cluster.restart("m3")
         wait_until(
-            lambda: "which may have the lost writes" in get_status_text(cluster, "m2"), "it says whom it waits for"
+            lambda: "whose log may contain the lost writes" in get_status_text(cluster, "m2"),
+            "it says whom it waits for",
         )
         assert cluster.leader_of("m3") is None, "only m1 has the newest writes"
         cluster.restart("m1")

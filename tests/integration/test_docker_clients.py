@@ -97,7 +97,7 @@ def test_python_sdk_can_init_and_leave_clusters_back_to_back() -> None:
                 assert spec["Orchestration"]["TaskHistoryRetentionLimit"] == 3
                 assert f"Node:            {id}" in standby.run("status", node="m")
                 assert client.swarm.leave(force=True)
-                assert "in no cluster" in standby.run("status", node="m")
+                assert "not in a cluster" in standby.run("status", node="m")
             client.swarm.init("127.0.0.1")
             assert "left the cluster" in standby.attempt("leave", "--force", node="m").stderr
             assert client.info()["Swarm"]["LocalNodeState"] == "inactive"

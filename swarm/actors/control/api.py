@@ -62,8 +62,8 @@ from swarm.wire.messages.overview import ClusterChanges, WatchCluster
 T = TypeVar("T")
 
 CREDENTIALS_DROPPED_WARNING = (
-    "the service no longer has registry credentials: stored credentials are only sent to the registry they "
-    "were set for; use --with-registry-auth to set new ones"
+    "the service no longer has registry credentials: stored credentials cannot be reused for another "
+    "registry or service; use --with-registry-auth to set new ones"
 )
 
 

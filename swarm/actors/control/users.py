@@ -155,7 +155,9 @@ class UsersApi(OperatorApiActor):
             )
             if refusal is None:  # the version check makes the token single-use, even under concurrent logins
                 return answer
-        raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is changing too quickly to record this login; try again")
+        raise SwarmError(
+            ErrorCode.UNAVAILABLE, "could not record this login because of concurrent changes to the cluster; try again"
+        )
 
     @handles(RenewLogin)
     def renew(self, request: RenewLogin, turn: Turn[UserCertificate]) -> None:

@@ -171,8 +171,8 @@ class NodePresence:
         for node in view.nodes():
             if node.status.state.is_unreachable and self._sessions.get_by_node(node.id) is None:
                 text = (
-                    f"node {format_node_name(view, node.id)} is unreachable, and the task's lease has expired, so "
-                    "the node has killed the task"
+                    f"node {format_node_name(view, node.id)} is unreachable and the task's lease has expired; "
+                    "a node kills a task when its lease expires"
                 )
                 self._mark_tasks_orphaned(self._leases.find_expired_tasks(view, node, now, self._clock.now()), text)
 

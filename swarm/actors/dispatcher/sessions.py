@@ -140,7 +140,7 @@ class AgentSessions:
         """
         session = self._by_node.get(NodeId(caller.node_id))
         if session is None or session.id != id or not session.is_open:
-            raise SwarmError(ErrorCode.NOT_FOUND, "this session is not open; open a new one")
+            raise SwarmError(ErrorCode.NOT_FOUND, "the agent session is not open; open a new session")
         if session.role != caller.role:
             text = "the role in this node's certificate has changed; open a new session"
             self.end(session.node_id, SwarmError(ErrorCode.NOT_FOUND, text))

@@ -191,7 +191,7 @@ class Drills(Actor):
         report = self._reports.get(request.id)
         # Do not forward a request that another manager has already forwarded.
         if report is None and turn.caller.role == PeerRole.MANAGER.value:
-            raise SwarmError(ErrorCode.NOT_FOUND, "this manager has no report for that drill")
+            raise SwarmError(ErrorCode.NOT_FOUND, "this manager has no report for the requested drill")
         self.answer_in_job(turn, self._find_report, request, report)
 
     async def _find_report(self, request: GetDrill, local_report: DrillReport | None) -> DrillReport:

@@ -206,7 +206,7 @@ class CertificateAuthorityActor(Actor):
         node = view.node(NodeId(self._verify_expired_certificate(request, cluster).node_id))
         if node is None or node.role is not Role.MANAGER:
             raise _make_denied_error(
-                "this node's local copy of the cluster state does not list the node as a manager; " + _REJOIN_HINT
+                "this node is not a manager according to its local copy of the cluster state; " + _REJOIN_HINT
             )
         brief = evolve(
             cluster, settings=evolve(cluster.settings, certificate_expiry_s=PROVISIONAL_CERTIFICATE_LIFETIME_S)

@@ -201,7 +201,7 @@ class Renewer(Actor):
             self._problem = self._describe_certificate_mismatch(self._requested)
             self._requested = self._requested if self._problem else None
             if self._needs_new_key():
-                self._problem = self._problem or "the certificate was renewed, but is not newer than the previous one"
+                self._problem = self._problem or "the renewed certificate is not newer than the previous certificate"
             self._failures = self._failures + 1 if self._problem else 0
             if self._is_revocation_due():
                 self._asking = True

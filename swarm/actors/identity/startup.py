@@ -112,7 +112,8 @@ async def _load_credentials(
         if error.code is not ErrorCode.UNAVAILABLE or node_file.role is not Role.MANAGER:
             raise
     progress(
-        "no other manager could renew this node's certificate; this manager's own CA will renew it once the store is open"
+        "no other manager could renew this node's certificate; "
+        "this manager will renew it locally after loading the cluster state"
     )
     return credentials
 

@@ -249,7 +249,7 @@ class ImagesActor(OperatorApiActor):
             for copy in plan_image_replicas(view, self._in_transfer):
                 if self._send_image_instructions(copy.node_id, api.ImageInstructions(bring=(copy.image,))):
                     self._in_transfer[copy] = now + REPLICA_TRANSFER_TIMEOUT_S
-                    log.info("copying an image to node %s, because too few nodes have it: %s", copy.node_id, copy.image)
+                    log.info("copying image %s to node %s: the image has too few replicas", copy.image, copy.node_id)
 
     def _send_image_instructions(self, node: NodeId, instructions: api.ImageInstructions) -> bool:
         sink = self._followers.get(node)
@@ -314,7 +314,7 @@ class ImagesActor(OperatorApiActor):
                     )
                     raise SwarmError(
                         ErrorCode.NOT_FOUND,
-                        f"no image {quote_input(text)} has been distributed between nodes",
+                        f"no distributed image matches {quote_input(text)}",
                         {"hint": hint},
                     )
                 selected.update({image.image.digest: image for image in meant})

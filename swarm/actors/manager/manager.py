@@ -352,7 +352,7 @@ async def _connect_to_leader(node: NodeContext, handle: ManagerHandle) -> Link:
     leadership = handle.leadership
     if leadership is None or not leadership.leader_address:
         raise NoLeader(
-            "no leader is known here: fewer than half of the managers can reach each other, or an election is under way",
+            "no leader is known here: too few managers can reach each other, or an election is in progress",
             {"hint": NO_LEADER_HINT},
         )
     if leadership.leader_node == node.node_id:
@@ -402,8 +402,8 @@ async def _report_abandoned_members(manager: ManagerContext, handle: ManagerHand
         names = ", ".join(f"{format_node_name(view, NodeId(id))} ({id})" for id in status.given_up)
         handle.note = (
             f"this node is now the only manager and uses the state in its own Raft log; the logs of {names} could "
-            "not be read, so changes recorded only there are lost. Never start those nodes with their old state: "
-            "remove them with `swarm node rm`, erase their state directories and join them again"
+            "not be read, so changes recorded only in those logs are lost. Never start those nodes with their "
+            "old state: remove them with `swarm node rm`, erase their state directories and join them again"
         )
         log.warning("%s", handle.note)
         handle.say(handle.note)
@@ -445,7 +445,9 @@ class _LeaderScopeRunner:
                             await _report_abandoned_members(self._manager, self._life)
                             await run_leader(leader, self._manager, self.term)
                         except SwarmError as error:
-                            log.warning("term %d: could not start as the leader, retrying: %s", self.term, error.text)
+                            log.warning(
+                                "term %d: could not start the leader's actors, retrying: %s", self.term, error.text
+                            )
                         else:
                             await _record_forced_cluster(self._manager, self._life)
                             await trio.sleep_forever()

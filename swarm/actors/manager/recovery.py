@@ -45,7 +45,7 @@ async def recover_member(manager: ManagerContext, handle: ManagerHandle, rejoin:
                 if status.is_silent and await _attempt_recovery(manager, handle, status, rejoin):
                     return
             except SwarmError as error:
-                log.warning("could not rejoin the managers, retrying: %s", error.text)
+                log.warning("could not rejoin the Raft cluster, retrying: %s", error.text)
         await trio.sleep(CHECK_INTERVAL_S)
 
 
@@ -58,7 +58,7 @@ async def _attempt_recovery(
         [Member(member.raft_id, member.node_id, member.address) for member in others], manager.node.links
     )
     if (status.has_lost or any(map(has_leader, views.values()))) and await rejoin():
-        log.warning("%s: rejoining the managers as a new member", status.problem)
+        log.warning("%s: rejoining the Raft cluster as a new member", status.problem)
         handle.removed()
         return True
     decision = evaluate_recovery(
@@ -98,7 +98,7 @@ def _describe_blocked_recovery(
     """Describe what the manager is waiting for, and what the operator can do if that never happens."""
     if not other_members:
         return (
-            "no other manager has the lost writes. To continue without those writes, run "
+            "there is no other manager from which to recover the lost writes. To continue without them, run "
             f"{FORCE_NEW_CLUSTER_HINT}. To start from a backup, run `swarm restore`"
         )
     if blocked.missing:
@@ -107,11 +107,11 @@ def _describe_blocked_recovery(
             or "another manager"
         )
         return (
-            f"waiting for {names}, which may have the lost writes. If that manager is permanently lost, run "
+            f"waiting for {names}, whose log may contain the lost writes. If that manager will not return, run "
             f"{FORCE_NEW_CLUSTER_HINT}"
         )
     return (
-        f"{blocked.lossy} of {len(status.members)} managers have lost writes, and no remaining manager has all of "
+        f"{blocked.lossy} of {len(status.members)} managers lost writes, and no remaining manager has all of "
         "those writes. To continue with the remaining data, go to the manager with the longest log and run "
         f"{FORCE_NEW_CLUSTER_HINT}"
     )

@@ -27,7 +27,7 @@ from swarm.wire.messages.node import GetNodeStatus, NodeStatusView, StopNode
 from swarm.wire.registry import find_declaration_by_tag
 from swarm.wire.routing.links import open_links
 
-STANDBY_STATE_TEXT = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
+STANDBY_STATE_TEXT = "not in a cluster: waiting for `docker swarm init` or `docker swarm join`"
 NOT_IN_CLUSTER_ERROR = SwarmError(
     ErrorCode.PRECONDITION,
     "this host is not part of a cluster: create one with `docker swarm init`, or join one with `docker swarm join`",

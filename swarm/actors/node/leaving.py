@@ -95,7 +95,7 @@ class LeaveOperation:
         try:
             await self.agent.ask(RemoveAllTasks(), timeout_s=within_s)
         except AskTimeout:
-            text = f"this node's tasks were not removed within {within_s:g} s, so the node stays in the cluster"
+            text = f"cannot leave the cluster: this node's tasks were not removed within {within_s:g} s"
             raise SwarmError(ErrorCode.TIMEOUT, text, {"hint": "see the daemon's log for the cause"}) from None
         if "tunnel" in self.actors:
             with suppress(SwarmError):  # A leftover tunnel is harmless, since it leads nowhere.

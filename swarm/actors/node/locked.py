@@ -54,8 +54,8 @@ WRONG_KEY_ERROR = SwarmError(
     ErrorCode.DENIED,
     "the unlock key does not match this manager",
     {
-        "hint": "if the key was replaced while this manager was offline, enter the previous key; if that key is lost, remove "
-        "this node on another manager and join the host again: see docs/locked-managers.md",
+        "hint": "if the key was replaced while this manager was offline, enter the previous key; if that key is "
+        "lost, use another manager to remove this node, then join the host again; see docs/locked-managers.md",
     },
 )
 

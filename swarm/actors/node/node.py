@@ -68,7 +68,7 @@ def use_credentials(node: NodeContext, credentials: Credentials) -> None:
     node.router.me = peer
     if before != ANONYMOUS and before.role is not peer.role:
         node.links.close_where(
-            lambda link: link.peer.role is not PeerRole.LOCAL, f"this node is a {peer.role.value} now"
+            lambda link: link.peer.role is not PeerRole.LOCAL, f"this node is now a {peer.role.value}"
         )
     role = Role.MANAGER if peer.role is PeerRole.MANAGER else Role.WORKER
     node.save_best_effort(evolve(node.file, role=role))
@@ -165,7 +165,7 @@ class NodeActor(Actor):
         """Start using the renewed credentials."""
         role = message.peer.role
         if role is not self._facts.role:
-            log.info("this node is a %s now", role.value)
+            log.info("this node is now a %s", role.value)
             self._facts.set(role=role)
         self._notify_change()
         use_credentials(self._node, message.credentials)

@@ -44,7 +44,7 @@ demotion, the notice arrives within this time.
 """
 LEFTOVER_LOG_NOTE = (
     "this node has a manager's Raft log but a worker's certificate; the log is kept until a manager confirms "
-    "that the node is a worker. If pki/node.pem is an old copy, restore the newest certificate"
+    "that the node is a worker. If pki/node.pem is out of date, restore the latest certificate"
 )
 
 

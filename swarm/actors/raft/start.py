@@ -30,8 +30,8 @@ class LogMissing(SwarmError):
     def __init__(self) -> None:
         super().__init__(
             ErrorCode.PRECONDITION,
-            "the Raft log of this manager is missing, and the manager will not start a new cluster in its "
-            "place. If other managers are running, run `swarm node rm --force` on one of them to remove this "
+            "this manager's Raft log is missing; refusing to start a new, empty cluster. "
+            "If other managers are running, run `swarm node rm --force` on one of them to remove this "
             "node, and join again; otherwise restore a backup",
         )
 
@@ -109,7 +109,7 @@ async def _write_joined_hard_state(disk: LogStore) -> None:
             await disk.write(LogBatch(JOINED_HARD_STATE, None, ()))
             return
         except LogWriteFailed as error:
-            log.warning("waiting for the disk before joining the managers: %s", error.text)
+            log.warning("cannot write the Raft log while joining the cluster, retrying: %s", error.text)
             await trio.sleep(WRITE_RETRY_DELAY_S)
 
 
@@ -119,7 +119,7 @@ async def _force_new_cluster_from_log(
     if not recovered.entries and not recovered.snapshot.index:
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            "this manager had not finished joining, so its log is too incomplete to start a new cluster from",
+            "cannot start a new cluster from this manager: it never finished joining, and its Raft log is empty",
             {"hint": "run `swarm up --force-new-cluster` on another surviving manager, or restore a backup"},
         )
     forced = force_new_cluster(

@@ -72,8 +72,8 @@ def _check_manager_permits_force(view: NodeStatusView, address: str, last_term: 
     if has_leader(view):
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            f"{other_manager} has a leader: the cluster is still working, and --force-new-cluster would create a "
-            "second cluster",
+            f"{other_manager} reports an active leader: the cluster is still working, and --force-new-cluster "
+            "would create a second cluster",
             {"hint": "start this manager without --force-new-cluster"},
         )
     if (view.last_term, view.last_index) > (last_term, last_index):

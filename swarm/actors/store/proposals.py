@@ -67,7 +67,7 @@ class PendingProposal:
         """
         self.sent = len(self.groups)
         if self.entries > 1 or self.results:
-            text = f"only a part of the change may have been committed: {error.text}"
+            text = f"the change may have been partially committed: {error.text}"
             error = SwarmError(ErrorCode.UNAVAILABLE, text, error.details)
         self.later.fail(error)
 

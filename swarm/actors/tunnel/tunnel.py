@@ -301,8 +301,8 @@ class TunnelActor(Actor):
             await self._devices.serve_echo()
         except LinkError as error:
             log.warning(
-                "cannot answer tunnel probes, so other nodes will send unencrypted packets to this node where "
-                "that is allowed: %s",
+                "cannot answer tunnel probes, so other nodes will send unencrypted packets to this node on "
+                "networks that do not require encryption: %s",
                 error,
             )
 

@@ -170,7 +170,7 @@ class NodeVolumes:
         if isinstance(
             result := await self._transfers.ask_transfer(transfer.CleanUpMove(volume_request.volume)), Failure
         ):
-            log.warning("cannot delete the leftovers of the move of volume %s: %s", volume_request.volume, result.text)
+            log.warning("cannot clean up after the move of volume %s: %s", volume_request.volume, result.text)
 
     async def _apply_marker_request(self, volume_request: VolumeMarkerRequest) -> None:
         """Retry a marker request until it has succeeded and the leader has been notified. A deletion is attempted only

@@ -68,7 +68,7 @@ def collect_node_metrics(
         status.certificate_expires_at,
         SECONDS_UNIT,
     )
-    yield make_histogram("swarm_loop_delay_seconds", "Delay with which the daemon's event loop fires timers.", delay)
+    yield make_histogram("swarm_loop_delay_seconds", "Timer latency of the daemon's event loop.", delay)
     yield make_family_by_label(
         GAUGE,
         "swarm_actor_queue_messages",

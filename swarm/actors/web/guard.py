@@ -28,7 +28,7 @@ def check_request_origin(request: HttpRequest, own_hostnames: Collection[str]) -
     name = parse_host_header(host)
     if not _is_own_host(name, own_hostnames):
         hint = "use this node's IP address or one of its names: " + ", ".join(sorted({LOCALHOST, *own_hostnames}))
-        return HttpRejection(421, f"{name[:100]} is not a name of this node; {hint}")
+        return HttpRejection(421, f"the Host header {name[:100]} does not match this node; {hint}")
     origin = request.header("Origin")
     if origin and origin.lower().partition("://")[2] != host.lower():
         return CROSS_SITE_REJECTION

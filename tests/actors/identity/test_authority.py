@@ -300,7 +300,7 @@ async def test_leaderless_manager_renews_only_its_own_certificate_for_an_hour(
         assert pki.parse_validity(renewed.pem).not_after == pytest.approx(here.clock.at + 3600, abs=60)
         with pytest.raises(SwarmError, match="no leader"):
             await here.ca.ask(request, timeout_s=5, caller=peer)
-        with pytest.raises(SwarmError, match=r"local copy .* does not list the node as a manager"):
+        with pytest.raises(SwarmError, match="not a manager according to its local copy"):
             await here.ca.ask(RenewExpiredCertificate(worker.pem, pki.create_csr(key(6))), timeout_s=5, caller=itself)
 
 

@@ -212,7 +212,7 @@ async def test_missing_log_fails_startup_instead_of_creating_a_new_cluster(
         node = board.nodes[1]
         await node.crash()
         await node.disk.erase()
-        with pytest.raises(SwarmError, match="log of this manager is missing"):
+        with pytest.raises(SwarmError, match="this manager's Raft log is missing"):
             async with open_scope("again") as scope:
                 await scope.start(
                     "raft",

@@ -165,7 +165,7 @@ async def test_partly_committed_proposal_reports_unknown_outcome(autojump_clock:
         await it.raft_ref.ask(Commit(1), timeout_s=5)
         await it.raft_ref.ask(FailOldest(SwarmError(ErrorCode.NOT_LEADER, "lost")), timeout_s=5)
         await trio.testing.wait_all_tasks_blocked()
-        assert answers[0].code == ErrorCode.UNAVAILABLE and "only a part" in answers[0].text
+        assert answers[0].code == ErrorCode.UNAVAILABLE and "partially committed" in answers[0].text
 
 
 async def test_entry_in_unknown_format_crashes_store_with_upgrade_advice() -> None:

@@ -202,7 +202,7 @@ class CsiMounter:
         except CsiCallError as error:
             text = mask_secrets(error.text, task.secrets.values())
             raise TemporaryError(
-                f"volume {task.volume.id} is not mounted: {task.volume.spec.driver} returned {error.code}: {text}"
+                f"cannot mount volume {task.volume.id}: {task.volume.spec.driver} returned {error.code}: {text}"
             ) from None
         return paths.data
 
@@ -221,7 +221,7 @@ class CsiMounter:
         # Look the volume up again, since new instructions may have arrived during the request.
         attachment = self._find_attachment(volume_use)
         if text or attachment is None:
-            raise TemporaryError(text or f"volume {name} is about to be mounted")
+            raise TemporaryError(text or f"waiting for volume {name} to be attached to this node")
         return attachment
 
     def _find_attachment(self, volume_use: VolumeUse) -> api.CsiAssignment | None:

@@ -108,9 +108,9 @@ class StrayReaper:
         )
         note = spared_tasks and (
             f"{len(spared_tasks)} {'task' if len(spared_tasks) == 1 else 'tasks'} of a removed node "
-            f"{'is' if len(spared_tasks) == 1 else 'are'} kept running on this host in case that node returns: "
-            f"{names}. If the node is gone for good, stop a container with `docker rm -f NAME` or a process with "
-            "`kill`"
+            f"{'is' if len(spared_tasks) == 1 else 'are'} still running on this host in case that node returns: "
+            f"{names}. If the node will not return, stop each task with `docker rm -f NAME` (containers) or "
+            "`kill` (processes)"
         )
         if note and note != self.note:
             log.warning("%s", note)

@@ -221,7 +221,7 @@ class TaskOperations:
                 await self._ports.files.discard(id)
         except ExecutorError as error:
             log.error(
-                "task %s: could not delete its secrets and configs, which remain until this daemon restarts: %s",
+                "could not delete the secrets and configs of task %s; they remain until this daemon restarts: %s",
                 id,
                 error,
             )

@@ -163,7 +163,7 @@ class TaskActor(Actor):
         """Create the controller and take the first step."""
         if self._crashes >= SUPERVISOR_CRASHES_MAX:
             self._fatal_error = (
-                f"the task's executor failed {self._crashes} times because of a bug; see the log of this node"
+                f"the task's executor failed {self._crashes} times with an internal error; see this node's log"
             )
         else:
             try:

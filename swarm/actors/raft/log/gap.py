@@ -47,8 +47,8 @@ class RaftLogGapTracker:
         if self._raft.differs_at:
             return (
                 "this manager has committed entries that the leader does not have, starting at index "
-                f"{self._raft.differs_at}. Other managers have lost writes or continued without this manager, so "
-                "the entries are kept. To discard them, remove this node with `swarm node rm --force`, erase its "
+                f"{self._raft.differs_at}. The other managers either lost writes or continued without this manager. "
+                "The entries are kept. To discard them, remove this node with `swarm node rm --force`, erase its "
                 "state directory and join it again"
             )
         return ""
@@ -63,7 +63,7 @@ class RaftLogGapTracker:
         # A heartbeat revealed that this log is missing entries that it had acknowledged.
         if self._raft.forgotten and self.kind is not LogGap.CERTAIN:
             self.kind, self._last_acknowledged = LogGap.CERTAIN, self._raft.forgotten
-            log.error("%s, according to the leader", self.problem)
+            log.error("%s (reported by the leader)", self.problem)
             self._host.job(partial(self._disk.record_lost_entries, self._last_acknowledged), name="gap")
         if self.kind and self._raft.is_fully_recovered:
             self.kind = LogGap.NONE

@@ -199,7 +199,7 @@ async def test_executor_bug_fails_only_the_affected_task(autojump_clock: Any) ->
             "b": S.FAILED,
             "c": S.REJECTED,
         }
-        assert "failed 3 times because of a bug" in statuses[TaskId("b")].error
+        assert "failed 3 times with an internal error" in statuses[TaskId("b")].error
         await bench.send(task("a"), full=True)
         await trio.sleep(5)
         assert set(bench.store.tasks) == {"a"}

@@ -131,7 +131,7 @@ async def test_task_that_fails_on_an_executor_bug_leaves_no_files(autojump_clock
     bench = evolve(make_database_bench(), executor_class=BuggyExecutor)
     async with bench.agent():
         await trio.sleep(10)
-        assert "because of a bug" in bench.dispatcher.statuses[A].error
+        assert "with an internal error" in bench.dispatcher.statuses[A].error
         assert bench.machine.tasks[A].files == FOUND
         assert not bench.machine.files.content
 
