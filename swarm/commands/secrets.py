@@ -89,11 +89,11 @@ def _describe_update_result(result: UpdateFileResult) -> str:
     subject = f"{result.file.kind.value} {result.file.name}"
     if result.is_new:
         next_step = f"updating the services that use it: {names}" if names else "no service needs an update"
-        return f"{subject} has version {number} now; {next_step}"
+        return f"{subject} is now at version {number}; {next_step}"
     if names:
-        next_step = f"updating the services that do not fully use this version yet: {names}"
-        return f"{subject} has this content already (version {number}); {next_step}"
-    return f"nothing to change: {subject} has this content already (version {number})"
+        next_step = f"updating the services that have not finished switching to this version: {names}"
+        return f"{subject} already has this content (version {number}); {next_step}"
+    return f"nothing to change: {subject} already has this content (version {number})"
 
 
 def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:

@@ -163,7 +163,7 @@ def format_node_notes(views: Sequence[NodeView]) -> tuple[str, ...]:
     """Return the notes below the node table: duplicate hostnames, missing capabilities, and absent or slow encryption."""
     names = Counter(view.node.description.hostname for view in views)
     notes = [
-        f"note: {count} nodes are named {hostname}; other commands add part of the ID to tell them apart. To "
+        f"note: {count} nodes are named {hostname}; other commands append part of the ID to distinguish them. To "
         "rename a node, run `swarm stop` and then `swarm up --hostname NAME` on it"
         for hostname, count in names.items()
         if hostname and count > 1

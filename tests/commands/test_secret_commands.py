@@ -145,14 +145,14 @@ def test_invalid_content_source_sends_no_request(tmp_path: Path, capsys: pytest.
     [
         (
             UpdateFileResult(VIEW, True, (service("a"), service("b"))),
-            "has version 3 now; updating the services that use it: a, b",
+            "is now at version 3; updating the services that use it: a, b",
         ),
-        (UpdateFileResult(VIEW, True), "has version 3 now; no service needs an update"),
+        (UpdateFileResult(VIEW, True), "is now at version 3; no service needs an update"),
         (
             UpdateFileResult(VIEW, False, (service("a"),)),
-            "already (version 3); updating the services that do not fully use this version yet: a",
+            "already has this content (version 3); updating the services that have not finished switching to this version: a",
         ),
-        (UpdateFileResult(VIEW, False), "nothing to change: secret key has this content already (version 3)"),
+        (UpdateFileResult(VIEW, False), "nothing to change: secret key already has this content (version 3)"),
     ],
 )
 def test_update_reports_the_version_and_affected_services(

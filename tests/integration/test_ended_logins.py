@@ -43,7 +43,7 @@ def test_login_replaces_an_invalidated_login_for_the_same_cluster(tmp_path: Path
         assert replaced.returncode == 0 and "replaces the login of anna" in replaced.stderr
 
         rotated = cluster.attempt("ca", "rotate", "--timeout", "120s", node="m")
-        assert rotated.returncode == 0 and "expire with the old root: anna" in rotated.stderr
+        assert rotated.returncode == 0 and "expire when the old root CA is retired: anna" in rotated.stderr
         ended = run_as_anna("svc", "ls")
         assert ended.returncode != 0 and "root certificate was replaced" in ended.stderr and "join" not in ended.stderr
         invitation = cluster.run("user", "invite", "anna", "--revoke", node="m")

@@ -117,4 +117,4 @@ def test_cluster_can_be_bootstrapped_with_an_external_ca(tmp_path: Path) -> None
         assert other.returncode == 1 and "swarm ca rotate" in other.stderr
         cluster.run("up", *state_dir, *options)
         alone = cluster.attempt("up", "--state-dir", str(tmp_path / "new"), "--external-ca", url)
-        assert alone.returncode == 2 and "--external-ca needs --cert" in alone.stderr
+        assert alone.returncode == 2 and "--external-ca requires --cert" in alone.stderr

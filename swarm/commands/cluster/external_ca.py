@@ -49,9 +49,14 @@ def read_external_ca(certificate: str | None, external_cas: Sequence[str]) -> tu
         return b"", ()
     source = certificate or next((flag.cacert for flag in map(_parse_flag, external_cas) if flag.cacert), "")
     if not source:
-        exit_with_usage_error("--external-ca needs --cert: the root certificate whose key the server holds")
+        exit_with_usage_error(
+            "--external-ca requires --cert, the root certificate whose private key the external CA holds"
+        )
     if source == "-":
-        exit_with_usage_error("--cert -: specify a file, because the node reads it on every start with these options")
+        exit_with_usage_error(
+            "--cert cannot be read from standard input: specify a file, because the node rereads the certificate "
+            "whenever it starts with these options"
+        )
     root = read_pem("--cert", source)
     return root, parse_external_ca_urls(external_cas, root)
 

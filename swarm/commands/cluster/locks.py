@@ -44,8 +44,8 @@ def show_unlock_key(context: Context, rotate: bool) -> None:
         )
     if rotate:
         output.note(
-            "the old key no longer unlocks the managers that are running. A stopped manager still needs it: "
-            "keep the old key until every manager has been started again"
+            "running managers now use the new key, but stopped managers still need the old one: keep the old key "
+            "until every stopped manager has been started again"
         )
     context.show(view, [view.key], lambda: output.print_lines(_format_instructions(view.key)))
 
@@ -60,8 +60,8 @@ def _fetch_unlock_key(context: Context) -> UnlockKeyView:
     view = context.ask(GetUnlockKey(stale=True))
     if view.key:
         output.note(
-            "no leader is known, so this is the last key known to this manager. Save the key before you stop "
-            "the manager"
+            "no leader is reachable; showing the last key known to this manager. Save the key before you "
+            "stop the manager"
         )
     return view
 

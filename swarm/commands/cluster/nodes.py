@@ -293,7 +293,10 @@ def fence(context: Context, name: str, is_confirmed: bool, now: float) -> None:
             exit_with_usage_error(f"cannot prompt without a terminal: add --yes to confirm that {host} is powered off")
         for text in describe_node_volumes(context, node.id, now):
             output.note(f"volume data on this node: {text}")
-        if not typer.confirm(f"If {host} is still running, its tasks will run twice. Is the machine off?", err=True):
+        if not typer.confirm(
+            f"If {host} is still running, its tasks will run concurrently with their replacements. Is the machine off?",
+            err=True,
+        ):
             exit_with_error("nothing was changed")
     node = context.ask(FenceNode(node.id))
     context.show(node, [node.id], lambda: output.print_lines([f"{host} is off: its tasks may start elsewhere"]))

@@ -46,7 +46,7 @@ def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
         prefix = settings.subnet_prefix or CUSTOM_POOL_PREFIX
         yield "Network addresses", f"subnets of /{prefix} from {', '.join(settings.address_pools)}"
     yield "Managers", "locked: each manager needs the unlock key after a restart" if settings.autolock else "not locked"
-    yield "Rebalance", "auto: tasks move to nodes that become available later" if settings.rebalances else "off"
+    yield "Rebalance", "auto: tasks move to newly available nodes" if settings.rebalances else "off"
     yield "Removed nodes", str(len(cluster.removed_nodes))
 
 

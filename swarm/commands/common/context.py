@@ -197,7 +197,7 @@ def resolve_state_dir(state_dir: str | None) -> Path:
 def parse_name_argument(argument_name: str, text: str | None) -> str:
     """Return the given name, or "" if none was given. An explicitly empty name is a usage error: it would match everything."""
     if text == "":
-        exit_with_usage_error(f"{argument_name} is empty: specify one, or omit it to select all")
+        exit_with_usage_error(f"{argument_name} is empty: specify a name, or omit it to select everything")
     return text or ""
 
 
@@ -236,9 +236,7 @@ def _get_root_node_hint(error: SwarmError) -> str:
     """
     state_dir, socket_path = default_state_dir(), getattr(error, "path", "")
     if socket_path == str(state_dir / SOCKET_NAME) and state_dir != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
-        return (
-            "this machine has a node state directory that belongs to root: run the command as root to reach that node"
-        )
+        return "a node on this machine has a state directory owned by root: run the command as root to reach that node"
     return ""
 
 

@@ -219,7 +219,7 @@ def parse_mount(text: str) -> Mount:
         kind = MountType(values.get("type", "volume"))
     except ValueError:
         raise ValueError(
-            f"mount type {values['type']!r} is not known: use bind, volume, tmpfs, cluster, nfs or cifs"
+            f"mount type {values['type']!r} is not supported: use bind, volume, tmpfs, cluster, nfs or cifs"
         ) from None
     for key in (*values, *map(_get_field_key, repeated)):
         if key not in _COMMON_MOUNT_FIELDS | _FIELDS_BY_MOUNT_TYPE[kind]:
@@ -348,7 +348,7 @@ def parse_placement_preference(text: str) -> str:
     """Return the label of a placement preference such as `spread=node.labels.zone`."""
     kind, _, label = text.partition("=")
     if kind.strip() != "spread" or not label.strip():
-        raise ValueError(f"placement preference {text!r} is not known: write spread=node.labels.zone")
+        raise ValueError(f"placement preference {text!r} is not valid: write spread=node.labels.zone")
     return label.strip()
 
 

@@ -57,7 +57,7 @@ def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
     first, is_range, _ = published.partition("-")
     # A published range with a single target asks for any free port in the range. The first one is used instead.
     if is_range and "-" not in target:
-        item.warn(f"choosing any free port in {published} is not supported: using {first}")
+        item.warn(f"automatic port selection from the range {published} is not supported: using {first}")
         published = first
     targets, openings = _parse_port_range(item, target), _parse_port_range(item, published) if published else []
     if published and len(openings) != len(targets):
@@ -66,8 +66,8 @@ def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
         return
     if mode is PublishMode.INGRESS and at_address:
         item.warn(
-            f"the port is published at {at_address} only on the nodes that run a task: a port published on every node cannot "
-            "have an address"
+            f"the port is published at {at_address} only on the nodes that run a task, because the routing mesh "
+            "cannot bind to a specific address"
         )
     is_open = mode is PublishMode.INGRESS and not at_address
     for index, number in enumerate(targets):
@@ -179,7 +179,9 @@ def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: Compo
 def _build_volume_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope) -> Mount | None:
     if source in scope.volumes:
         return evolve(scope.volumes[source], target=target)
-    item.refuse(f"volume {source} is not declared: add it to the top-level volumes, or start with ./ if it is a path")
+    item.refuse(
+        f"volume {source} is not declared: add it to the top-level volumes, or prefix it with ./ if it is a path"
+    )
     return None
 
 

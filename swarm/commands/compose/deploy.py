@@ -101,9 +101,7 @@ def _parse_swap(element: ComposeValue, memory: int) -> int | None:
     if not both:
         return None
     if both < memory or not memory:
-        element.refuse(
-            "memswap_limit is memory plus swap: a memory limit is required and must not exceed memswap_limit"
-        )
+        element.refuse("memswap_limit is the total of memory and swap: set a memory limit that does not exceed it")
         return None
     return both - memory
 

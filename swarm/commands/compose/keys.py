@@ -108,7 +108,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             restart="applies unless there is a `deploy.restart_policy`",
             extends="a service in the same file, or in another local file with `service` and `file`",
             shm_size="a tmpfs at `/dev/shm`",
-            dns="used for names that are not on the service's networks",
+            dns="these servers resolve names that are not found on the service's networks",
             dns_search="the search domains apply to names without a dot",
             dns_opt="",
             pid="`host`",
@@ -120,20 +120,20 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             userns_mode="`host`",
             cgroup="`host` or `private`",
             runtime="the runtime must exist on each engine that may run a task",
-            gpus="`all`, or a number that each task reserves",
+            gpus="`all`, or the number of GPUs that each task reserves",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
                 "x-autoscale": "the service [scales automatically](scaling.md)",
-                "x-at-most-one": "a task of the service [never runs twice](at-most-one.md)",
+                "x-at-most-one": "a task [never runs concurrently with its replacement](at-most-one.md)",
             },
         ),
         **_mark_keys(
             SupportLevel.DIFFERS,
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
-            network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, the tasks with "
-            "the same slot are on one node, with one network; `container:NAME` is a service's `container_name`, or a container "
-            "of the node",
+            network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, tasks "
+            "in the same slot run on the same node and share a network namespace; `container:NAME` is a service's "
+            "`container_name`, or a container on the node",
         ),
         **_mark_keys(
             SupportLevel.IGNORED,
@@ -169,7 +169,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.depends_on.SERVICE": _mark_supported(
         "required",
         condition="`service_started`, `service_healthy` or `service_completed_successfully`",
-        restart="restarts after each update of the other service, using this service's `update_config`",
+        restart="this service restarts after each update of the dependency, using its own `update_config`",
     ),
     "services.NAME.x-schedule": _mark_supported(
         "overlap deadline paused", times="[when it runs](#schedules)", time_zone="`UTC` by default"
@@ -220,7 +220,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.ports[]": {
         **_mark_supported(
             "target published protocol mode name",
-            host_ip="an address that every node that may run a task has, such as `127.0.0.1`",
+            host_ip="the address must exist on each node that may run a task, such as `127.0.0.1`",
         ),
         **_mark_keys(SupportLevel.IGNORED, app_protocol="the cluster does not inspect connections"),
     },
@@ -256,12 +256,13 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_supported(
             "external labels ipam internal attachable",
             name=_CLUSTER_NAME_NOTE,
-            driver_opts="`com.docker.network.driver.mtu`; `encrypted`: only nodes with WireGuard run its tasks; "
+            driver_opts="`com.docker.network.driver.mtu`; `encrypted`: tasks on the network run only on nodes with WireGuard; "
             "`com.docker.network.bridge.name` is ignored",
             enable_ipv6="containers have [IPv6 addresses](networks.md#ipv6) too",
         ),
         **_mark_keys(
-            SupportLevel.DIFFERS, driver="`overlay`; with `bridge` the network spans all nodes too, with a warning"
+            SupportLevel.DIFFERS,
+            driver="`overlay`; `bridge` is accepted with a warning, and the network still spans all nodes",
         ),
         **_mark_keys(SupportLevel.IGNORED, enable_ipv4="networks have IPv4 addresses"),
     },
@@ -285,7 +286,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "volumes.NAME.x-copies": _mark_supported(
         "count",
         every="a duration; 5m by default",
-        on_loss="`wait` or `copy`, which requires `x-at-most-one: true` on its services",
+        on_loss="`wait` or `copy`; `copy` requires `x-at-most-one: true` on the services that mount the volume",
         max_age="a duration: `on_loss: copy` never uses a copy older than this; 0 restores the default",
     ),
     "volumes.NAME.x-cluster-spec": _mark_supported(
@@ -293,14 +294,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     ),
     "volumes.NAME.x-cluster-spec.access_mode": {
         **_mark_supported("scope sharing mount_volume"),
-        **_mark_rejected("block_volume", "tasks get a file system: use mount_volume"),
+        **_mark_rejected("block_volume", "volumes are always mounted as a file system: use mount_volume"),
     },
     "volumes.NAME.x-cluster-spec.access_mode.mount_volume": _mark_supported("fs_type mount_flags"),
     "volumes.NAME.x-cluster-spec.accessibility_requirements": {
         **_mark_supported("requisite"),
         **_mark_keys(
             SupportLevel.IGNORED,
-            preferred="the volume is created where its first task runs, which the service's placement decides",
+            preferred="the volume is created where its first task runs; use the service's placement to control the location",
         ),
     },
     "volumes.NAME.x-cluster-spec.accessibility_requirements.requisite[]": _mark_supported("segments"),

@@ -46,7 +46,7 @@ def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope)
             if key not in scope.left_out:
                 item.refuse(f"there is no service {key} in the file")
             item.warn(
-                f"{key} is left out because none of its profiles is active: the dependency applies only if that "
+                f"{key} is skipped because none of its profiles is active: the dependency applies only if that "
                 "service is already deployed"
             )
             is_required = False

@@ -36,7 +36,7 @@ def parse_replication(element: ComposeValue, volume: Mount) -> Iterator[SetVolum
     if element.value is None:
         return
     if not is_local_volume(volume) or ANYWHERE_VOLUME_OPTION in volume.options:
-        element.refuse("a volume can have copies only if its data is on one node and its tasks run on that node")
+        element.refuse("copies are supported only for local volumes whose tasks stay on the node that holds the data")
     fields = element.fields(f"volumes.NAME.{REPLICATION_KEY}")
     on_loss = fields["on_loss"].read_enum(FailoverPolicy, FailoverPolicy.WAIT) if "on_loss" in fields else None
     every_s, max_age_s = fields["every"].read(parse_duration_s, None), fields["max_age"].read(parse_duration_s, None)

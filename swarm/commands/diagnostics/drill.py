@@ -153,7 +153,7 @@ def _format_report(report: DrillReport, ports: Sequence[MonitoredPort]) -> Itera
     yield f"Without a leader: {report.leaderless_s:.1f} s."
     noticed = "not noticed" if report.noticed_s is None else f"noticed after {report.noticed_s:.1f} s"
     back = (
-        "not ready again yet: run `swarm doctor`"
+        "still not ready: run `swarm doctor`"
         if report.back_s is None
         else f"ready again {report.back_s:.1f} s after the freeze"
     )

@@ -44,7 +44,10 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
     if request.lost and prediction.managers_left < prediction.managers:
         managers_left = f"{prediction.managers_left} of {prediction.managers} managers are left"
         if not prediction.has_quorum:
-            yield f"{managers_left}: no majority. Running tasks continue; nothing is replaced or changed until a manager is back."
+            yield (
+                f"{managers_left}: no quorum. Running tasks continue, but nothing is replaced or changed "
+                "until quorum is restored."
+            )
         elif prediction.managers_left - 1 > prediction.managers // 2:
             yield f"{managers_left}: the cluster keeps working."
         else:

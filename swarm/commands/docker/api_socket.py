@@ -43,9 +43,7 @@ def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
     """Serve the socket until `command` exits or, if there is no command, until interrupted."""
     context = get_current_context()
     if context == LOCAL_CONTEXT:
-        text = (
-            "commands go to the local node, which already serves the Docker API at docker.sock in its state directory"
-        )
+        text = "the current context is the local node, which already serves the Docker API at docker.sock in its state directory"
         hint = "to select a remote cluster, run `swarm login HOST:PORT TOKEN` or `swarm context use NAME`"
         exit_with_error(text, ExitCode.FAILED, hint)
     with exit_on_error():

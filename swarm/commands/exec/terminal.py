@@ -152,7 +152,7 @@ class _TerminalSession:
             self._exit_code = item.exit_code
         if client.has_ended and self._exit_code is None:
             exit_with_error(
-                "the connection to the program was closed, which also stops the program", ExitCode.UNREACHABLE
+                "the connection to the exec process was closed, which terminates the process", ExitCode.UNREACHABLE
             )
 
     def _forward_signals(self, signal_numbers: bytes) -> None:

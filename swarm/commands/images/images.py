@@ -152,7 +152,7 @@ def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -
         prunable = context.ask(PruneImages(plan_only=dry_run))
     _show_prunable(context, prunable, dry_run=dry_run)
     if silent:
-        exit_with_error(f"no response from {', '.join(silent)}: cannot determine which images to prune there")
+        exit_with_error(f"no response from {', '.join(silent)}: cannot determine which of their images to prune")
 
 
 def _show_prunable(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:

@@ -94,7 +94,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
             "them again; their machines can rejoin with a token after running `swarm leave --force`"
         )
     output.note(
-        "nodes that were removed and join tokens that were rotated after the backup are valid again: check "
+        "any node removals and join token rotations made after the backup have been undone: check "
         "`swarm node ls`, and repeat `swarm node rm --force NAME` and `swarm token worker|manager --rotate`"
     )
     if restored.users:

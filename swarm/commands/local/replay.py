@@ -48,8 +48,8 @@ def show_replay(
     entries = [entry for entry in entries if entry.index > start.version]
     if not entries:
         exit_with_error(
-            f"the log in {directory} has no entries to replay after change {start.version}, the starting point "
-            f"given by {file or 'the log'}"
+            f"the log in {directory} has no entries to replay after change {start.version} "
+            f"(the starting point taken from {file or 'the log'})"
         )
     if entries[0].index > start.version + 1:
         text = (

@@ -140,7 +140,7 @@ def _format_restart_policy(restart: RestartPolicy) -> str:
         return "never"
     attempts = f", at most {restart.max_attempts} times" if restart.max_attempts else ""
     window = f" within {restart.window_s:g} s" if restart.max_attempts and restart.window_s else ""
-    growing = ", up to 5 min after failures" if restart.has_backoff else ""
+    growing = ", backing off to 5 min after failures" if restart.has_backoff else ""
     return f"{restart.condition.value}, after {restart.delay_s:g} s{growing}{attempts}{window}"
 
 

@@ -117,7 +117,7 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ServiceFlag(
             "--at-most-one",
             FlagValueKind.SWITCH,
-            "Never run a task twice: an isolated node stops its tasks before their replacements start",
+            "Never run a task concurrently with its replacement: an isolated node stops its tasks before they are replaced",
         ),
         *_make_list_flags("--label", "Service label, NAME=VALUE", "-l"),
         *_make_list_flags(
@@ -324,7 +324,7 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
             ServiceFlag(
                 name,
                 FlagValueKind.SWITCH,
-                "Legacy name for the default behavior",
+                "Legacy flag that selects the default behavior",
                 is_hidden=True,
             )
             for name in LEGACY_NEGATIONS

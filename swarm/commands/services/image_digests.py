@@ -148,7 +148,7 @@ def offer_image(context: Context, image: str, *, print_note: bool = True) -> Off
         fail(error)
     display.end()
     if print_note:
-        output.note(f"note: image {image} was built here; other nodes get it from this node")
+        output.note(f"note: image {image} was built locally; other nodes fetch it from this node")
     return last
 
 
@@ -204,4 +204,6 @@ def _resolve_with_cluster_login(context: Context, image: str) -> str:
 
 
 def _note_unresolved_image(image: str, reason: str) -> None:
-    output.note(f"note: no registry resolved {image}, so each node runs the image that it has or can pull ({reason})")
+    output.note(
+        f"note: no registry resolved {image} to a digest ({reason}); each node uses its local image or pulls the image itself"
+    )

@@ -153,7 +153,10 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
             )
         if network.has_ipv6 != bool(existing.subnet_ipv6):
             has = "has" if existing.subnet_ipv6 else "has no"
-            yield f"network {network.name} exists and {has} IPv6 addresses, which cannot change: use another name"
+            yield (
+                f"network {network.name} already exists and {has} IPv6 addresses; this setting cannot be changed: "
+                "use another name"
+            )
         elif network.subnet_ipv6 and network.subnet_ipv6 != existing.subnet_ipv6:
             text = (
                 f"network {network.name} has subnet {existing.subnet_ipv6} and cannot change to {network.subnet_ipv6}"
@@ -162,8 +165,8 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
         fixed = (existing.is_internal, existing.mtu, existing.is_encrypted)
         if (network.is_internal, network.mtu, network.is_encrypted) != fixed:
             yield (
-                f"network {network.name} exists with a different MTU, internal or encrypted setting, which cannot "
-                "change: use another name"
+                f"network {network.name} already exists with a different MTU, internal or encrypted setting; "
+                "these settings cannot be changed: use another name"
             )
     services = {
         view.service.spec.name.casefold(): view.service for view in inventory.filter_by_stack(stack.name).services
@@ -332,7 +335,7 @@ def find_empty_volume_warnings(stack: Stack, inventory: ClusterInventory) -> Ite
                 yield (
                     f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
                     f"{', '.join(other.homes)}. If the stack was renamed, "
-                    f"set `name: {other.volume.name}` at volume {suffix[1:]} in the file"
+                    f"set `name: {other.volume.name}` on volume {suffix[1:]} in the Compose file"
                 )
 
 

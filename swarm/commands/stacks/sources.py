@@ -58,7 +58,7 @@ def _find_default_files() -> list[str]:
         files = [*existing[:1], *([name for name in OVERRIDE_FILES if Path(name).is_file()][:1] if existing else [])]
     if not files:
         exit_with_usage_error(
-            "there is no compose.yaml here: specify a Compose file with -f FILE, or - for standard input"
+            "there is no compose.yaml in the current directory: specify a Compose file with -f FILE, or - for standard input"
         )
     if configured or len(files) > 1:
         output.note(f"note: reading {' and '.join(files)}; use -f FILE to choose other files")

@@ -158,7 +158,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
             warn_about_trailing_newline(step.request.kind, step.name, step.request.data)
     output.warn(find_empty_volume_warnings(stack, inventory))
     for network in find_outdated_labels(stack, inventory):
-        output.note(f"note: network {network} keeps the labels that it was created with")
+        output.note(f"note: network {network} keeps its original labels, because network labels cannot be changed")
     if not options.prune:
         for service in find_obsolete_services(stack, inventory):
             output.note(f"note: service {service.spec.name} is no longer in the file; --prune removes it")

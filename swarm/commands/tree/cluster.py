@@ -70,7 +70,8 @@ def cluster_update(
     kept_entries: Annotated[
         int | None,
         typer.Option(
-            "--kept-entries", help="Number of log entries to keep after a snapshot for slow managers (default 500)"
+            "--kept-entries",
+            help="Number of log entries to keep after a snapshot, so that slow managers can catch up (default 500)",
         ),
     ] = None,
     autolock: Annotated[
@@ -188,7 +189,9 @@ def ca_rotate(
     ] = None,
     grace: Annotated[
         str | None,
-        typer.Option("--grace", help="Time to wait for offline nodes, which must rejoin afterward (default 24h)"),
+        typer.Option(
+            "--grace", help="Time to wait for offline nodes; those still offline afterward must rejoin (default 24h)"
+        ),
     ] = None,
 ) -> None:
     """Rotate the root certificate, its key and all node certificates, without interrupting tasks or connections."""

@@ -161,7 +161,10 @@ def leave(
 def stop(
     processes: Annotated[
         bool,
-        typer.Option("--processes", help="Also stop process tasks, each with its own stop signal and grace period"),
+        typer.Option(
+            "--processes",
+            help="Also stop tasks that run as plain processes, each with its own stop signal and grace period",
+        ),
     ] = False,
     socket: Socket = None,
     state_dir: StateDir = None,

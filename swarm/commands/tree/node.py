@@ -80,7 +80,9 @@ def node_drain(
     ] = False,
     stop_pinned: Annotated[
         bool,
-        typer.Option("--stop-pinned", help="Also stop running jobs and tasks that fit on no other node"),
+        typer.Option(
+            "--stop-pinned", help="Also stop jobs that are running, and tasks that cannot run on any other node"
+        ),
     ] = False,
 ) -> None:
     """Move all tasks off nodes and stop scheduling new ones there."""

@@ -30,7 +30,7 @@ Role = Annotated[
 ]
 Stacks = Annotated[
     list[str] | None,
-    typer.Option("--stack", help="Stack that a deployer may change, including those named STACK_* (repeatable)"),
+    typer.Option("--stack", help="Stack that a deployer may change; also covers stacks named STACK_* (repeatable)"),
 ]
 AllowPrivileges = Annotated[
     bool | None,
@@ -90,7 +90,7 @@ def invite(
     context: Context,
     name: Name,
     revoke: Annotated[
-        bool, typer.Option("--revoke", help="Revoke the user's existing logins, for example after a theft")
+        bool, typer.Option("--revoke", help="Revoke the user's existing logins, for example if they were stolen")
     ] = False,
     expires: Expires = "24h",
 ) -> None:
@@ -147,7 +147,9 @@ def login(
 def docker_socket(
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[-- COMMAND...]", help="Command to run with DOCKER_HOST set; exits with its code"),
+        typer.Argument(
+            metavar="[-- COMMAND...]", help="Command to run with DOCKER_HOST set; its exit code is returned"
+        ),
     ] = None,
     path: Annotated[str | None, typer.Option("--path", help="Path at which to create the socket")] = None,
 ) -> None:

@@ -108,7 +108,7 @@ GroupOption = Annotated[
 ]
 Handle = Annotated[
     str | None,
-    typer.Option("--handle", help="Driver's ID of an existing volume to adopt; the volume is never deleted"),
+    typer.Option("--handle", help="ID of an existing volume in the driver to adopt; adopted volumes are never deleted"),
 ]
 Availability = Annotated[
     str | None,

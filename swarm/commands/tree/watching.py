@@ -78,7 +78,10 @@ def events(
 @app.command()
 def audit(
     user: Annotated[
-        str, typer.Option("--user", metavar="NAME", help="Filter by user, login on a node, node, or anonymous")
+        str,
+        typer.Option(
+            "--user", metavar="NAME", help="Filter by caller: a user, a local login on a node, a node, or anonymous"
+        ),
     ] = "",
     object: Annotated[
         str,

@@ -100,7 +100,10 @@ def drill(
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")] = False,
     accept_data_loss: Annotated[
-        bool, typer.Option("--accept-data-loss", help="Run even if a service would restart on older or empty data")
+        bool,
+        typer.Option(
+            "--accept-data-loss", help="Run even if a service would restart with stale data or an empty volume"
+        ),
     ] = False,
 ) -> None:
     """Freeze a node briefly to test failover, and measure the impact.

@@ -106,7 +106,7 @@ def show_current_user(context: Context) -> None:
         fail(
             SwarmError(
                 ErrorCode.PRECONDITION,
-                "commands go to this machine's own node, which has no login and grants full access",
+                "commands go to the local node, which requires no login and grants full access",
             )
         )
     me = context.ask(WhoAmI(), REQUEST_TIMEOUT_S)

@@ -140,7 +140,7 @@ def describe_permissions(user: UserView) -> str:
         return "view workloads and their logs (viewer)"
     privileges = ", with host privileges" if user.has_power else ""
     quota = f"; {describe_quota(user)}" if user.quota else ""
-    return f"change {', '.join(user.stacks)}{privileges}, and read the rest (deployer){quota}"
+    return f"change {', '.join(user.stacks)}{privileges}, and view other workloads (deployer){quota}"
 
 
 def describe_quota(user: UserView) -> str:

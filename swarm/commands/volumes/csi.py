@@ -75,8 +75,8 @@ def update(context: Context, name: str, availability: str, has_local_options: bo
     """Set a CSI volume's availability, which controls whether tasks may use it."""
     if has_local_options:
         exit_with_usage_error(
-            "--availability cannot be combined with the other options: it applies to volumes with a driver, "
-            "while they apply to volumes on the nodes' own disks"
+            "--availability applies only to volumes with a driver, and cannot be combined with options "
+            "for volumes on the nodes' own disks"
         )
     chosen = parse_choice_flag("--availability", Availability, availability)
     view = context.ask(UpdateCsiVolume(name, chosen))

@@ -150,16 +150,16 @@ def describe_promotion(
         primary.hostname for primary in view.volume.homes if primary.node_id and primary.node_id not in reported
     ]
     if abandoned or unreported:
-        yield "The volume's services will lose any write that is only in:"
+        yield "The volume's services will lose any writes that exist only in:"
         yield from (f"  {_describe_directory(directory, now)}" for directory in abandoned)
         yield from (
             f"  any data that is still on {hostname} (the primary node, which reports no directory)"
             for hostname in unreported
         )
-        yield f"Nothing is deleted: a primary that is replaced is kept on its node as the volume {name}.lost-DATE."
+        yield f"Nothing is deleted: the replaced primary directory is kept on its node as the volume {name}.lost-DATE."
     if colocated_volumes:
         names = ", ".join(other.volume.name for other in colocated_volumes)
-        yield f"These volumes are used together with this volume, and go back to the same snapshot: {names}."
+        yield f"These volumes are used together with this volume, and will be rolled back to the same snapshot: {names}."
     if services := sorted({service for affected in (view, *colocated_volumes) for service in affected.services}):
         stays_in_place = (
             chosen_directory is not None
@@ -196,7 +196,8 @@ def _find_directory(name: str, directories: Sequence[DirectoryView], id: str) ->
     if id not in by_id:
         choices = f"choose one of {', '.join(by_id)}" if by_id else "no node has reported a directory"
         exit_with_error(
-            f"volume {name} has no directory {id!r}", hint=f"{choices}; `--empty` starts without data on a node"
+            f"volume {name} has no directory {id!r}",
+            hint=f"{choices}; use `--empty` to start with an empty directory on a node",
         )
     return by_id[id]
 

@@ -151,7 +151,10 @@ def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     if failed := view.volume.copies.failure:
         yield "Failed copy", f"{output.format_age(now, failed.at)} ago: {failed.error}"
     if recovery := view.volume.copies.recovery:
-        yield "Lost", f"a copy replaces the lost primary{f': {recovery.error}' if recovery.error else ''}"
+        yield (
+            "Lost",
+            f"a copy is being promoted to replace the lost primary{f': {recovery.error}' if recovery.error else ''}",
+        )
     for lost in view.volume.copies.lost:
         text = (
             f"volume {lost.name}"
@@ -277,7 +280,7 @@ def _explain_failed_move(view: VolumeView, earlier_failure: VolumeMoveFailure | 
     if failure is not None and failure != earlier_failure:
         return f"was aborted: {failure.error}"
     if view.move:
-        return f"was replaced by a move {view.move}"
+        return f"was superseded by another move {view.move}"
     return "ended before the data arrived: it was canceled, or one of the two nodes was lost"
 
 

@@ -189,7 +189,7 @@ def test_host_mode_port_is_published_only_where_a_task_runs() -> None:
     stack = stack_of(f"services: {{web: {{image: nginx, ports: [{texts}]}}}}")
     assert [port.is_mode_open for port in stack.services[0].ports] == [True, True, False] and not stack.warnings
     (told,) = stack_of("services: {web: {image: nginx, ports: ['127.0.0.1:80:80']}}").warnings
-    assert "cannot have an address" in told
+    assert "cannot bind to a specific address" in told
 
 
 @pytest.mark.parametrize(
@@ -456,7 +456,7 @@ def test_memswap_limit_is_converted_to_a_swap_limit() -> None:
     assert service("mem_limit: 1g, memswap_limit: 1g").task.resources.swap_bytes == 0
     assert service("mem_limit: 1g, memswap_limit: 3g").task.resources.swap_bytes == 2 << 30
     assert service("mem_limit: 1g, memswap_limit: 0").task.resources.swap_bytes is None
-    assert "memory plus swap" in problems("mem_limit: 2g, memswap_limit: 1g")
+    assert "the total of memory and swap" in problems("mem_limit: 2g, memswap_limit: 1g")
 
 
 def warnings(text: str, rest: str = "") -> str:

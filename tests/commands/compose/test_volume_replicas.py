@@ -41,8 +41,8 @@ def test_omitted_replication_settings_are_left_unchanged() -> None:
     [
         ("{x-copies: {every: often}}", "is not a duration"),
         ("{x-copies: {number: 1}}", "unknown key"),
-        ("{x-copies: {}, x-home: any}", "only if its data is on one node"),
-        ("{x-copies: {}, driver_opts: {type: nfs, o: addr=nas, device: ':/d'}}", "only if its data is on one node"),
+        ("{x-copies: {}, x-home: any}", "only for local volumes whose tasks stay"),
+        ("{x-copies: {}, driver_opts: {type: nfs, o: addr=nas, device: ':/d'}}", "only for local volumes whose tasks stay"),
     ],
 )  # fmt: skip
 def test_invalid_x_copies_is_rejected(volume: str, words: str) -> None:

@@ -48,8 +48,8 @@ class Daemon(Context):
             "Nothing would change.",
         ]),
         (WhatIfResult((), 0, 0, (PredictedOutage("web", 12.4),), 3, 1), RunWhatIf(lost=("m1", "m2")), [
-            "1 of 3 managers are left: no majority. Running tasks continue; nothing is replaced or changed "
-                "until a manager is back.",
+            "1 of 3 managers are left: no quorum. Running tasks continue, but nothing is replaced or changed "
+                "until quorum is restored.",
             "web has no running task for about 12 s.",
             "Nothing would change.",
         ]),

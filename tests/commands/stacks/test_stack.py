@@ -369,11 +369,14 @@ def test_changes_to_immutable_settings_are_rejected(cluster: Cluster, capsys: py
     said = deploy_expecting_rejection(
         cluster, "services: {web: {image: nginx}}\nnetworks: {default: {internal: true}}", capsys
     )
-    assert "network s_default exists with a different MTU, internal or encrypted" in said
+    assert "network s_default already exists with a different MTU, internal or encrypted" in said
     said = deploy_expecting_rejection(
         cluster, "services: {web: {image: nginx}}\nnetworks: {default: {enable_ipv6: true}}", capsys
     )
-    assert "network s_default exists and has no IPv6 addresses, which cannot change: use another name" in said
+    assert (
+        "network s_default already exists and has no IPv6 addresses; this setting cannot be changed: use another name"
+        in said
+    )
 
 
 def test_ipv6_network_is_created_once_and_its_subnet_is_immutable(
@@ -415,7 +418,7 @@ def test_network_label_change_is_ignored_with_a_warning(cluster: Cluster, capsys
     Path("compose.yaml").write_text(f"{WEB}\nnetworks: {{default: {{labels: {{a: b}}}}}}")
     stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     captured = capsys.readouterr()
-    assert json.loads(captured.out) == [] and "network s_default keeps the labels" in captured.err
+    assert json.loads(captured.out) == [] and "network s_default keeps its original labels" in captured.err
 
 
 def test_stack_rm_removes_services_first_and_then_all_other_objects(
@@ -571,7 +574,7 @@ def test_a_renamed_stack_warns_that_its_volume_starts_empty(
     Path("compose.yaml").write_text(DATABASE)
     stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, plan=plan), WaitOptions(quiet=True))
     err = capsys.readouterr().err
-    assert ("starts empty" in err) == ("set `name: old_data` at volume data" in err) == warns
+    assert ("starts empty" in err) == ("set `name: old_data` on volume data" in err) == warns
 
 
 def test_export_includes_the_replication_rule(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

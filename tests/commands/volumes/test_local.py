@@ -143,7 +143,7 @@ def test_ls_marks_a_blocked_volume(capsys: Capture) -> None:
         (make_view(move_failure=FAILURE), "was aborted: no space left on w2"),
         (make_view(move_failure=FAILURE, move=MOVE), "was aborted: no space left on w2"),
         (make_view(), "ended before the data arrived"),
-        (make_view(move=evolve(MOVE, target=NodeId("id3"))), "was replaced by a move"),
+        (make_view(move=evolve(MOVE, target=NodeId("id3"))), "was superseded by another move"),
     ],
 )
 def test_move_fails_unless_the_data_arrives(after: VolumeView, reason: str, capsys: Capture) -> None:
