@@ -92,7 +92,8 @@ def _compile_expressions(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
     if len(texts) > FILTER_REGEXES_MAX:
         raise SwarmError(
             ErrorCode.INVALID,
-            f"filters: {len(texts)} regular expressions are too complex to match; at most {FILTER_REGEXES_MAX} are allowed",
+            f"filters: a filter with {len(texts)} regular expressions is too complex; "
+            f"at most {FILTER_REGEXES_MAX} are allowed",
         )
     patterns, paths = [], 0.0
     for text in texts:

@@ -132,7 +132,9 @@ def parse_force_new_cluster_request(
         or request.settings.address_pools
         or request.settings.data_path_port
     ):
-        JsonField(True, "ForceNewCluster").refuse("cannot change the availability, address pools or data path port")
+        JsonField(True, "ForceNewCluster").refuse(
+            "cannot be combined with a change to the availability, address pools or data path port"
+        )
     return ForceNewClusterRequest(request.addresses.advertise, fields["Spec"], request.settings.autolock, request.root)
 
 

@@ -206,6 +206,6 @@ def list_gateway_warnings(body: object) -> list[str]:
     configs = JsonField(body).fields()["IPAM"].fields()["Config"].items()
     chosen = [gateway for config in configs if (gateway := config.fields()["Gateway"].text())]
     return [
-        f"gateway {gateway} has no effect: each node uses the first address of its own range as the gateway"
+        f"gateway {gateway} has no effect: each node uses the first address of its own range of the subnet as the gateway"
         for gateway in chosen
     ]

@@ -198,13 +198,13 @@ def list_import_notes(service: ImportableService, spec: ServiceSpec) -> Iterator
         yield f"pinned to node {service.runs_on[0]}, which holds the service's volume {_list_local_volumes(spec)[0]}"
     ports = [str(port.published) for port in spec.ports if port.published and _is_ingress_port(port)]
     if ports and service.runs_on:
-        yield f"traffic to port {', '.join(ports)} is routed to the imported service as soon as that service is running"
+        yield f"traffic to port {', '.join(ports)} will be routed to the imported service as soon as it is running"
     if isinstance(spec.mode, Replicated) and not spec.mode.replicas:
         volumes = _list_local_volumes(spec)
         constraint = " --constraint-add node.hostname==NODE" if volumes else ""
         node_hint = f", where NODE is the node that holds volume {volumes[0]}" if volumes else ""
         yield (
-            "the service has no replicas, as in Docker Swarm; to start the service, run "
+            "the service is scaled to 0 replicas, as it was in Docker Swarm; to start the service, run "
             f"`swarm svc update {spec.name} --replicas 1{constraint}`{node_hint}"
         )
 

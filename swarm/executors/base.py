@@ -98,7 +98,7 @@ class Running:
     """The mount points of anonymous volumes that the image declares and that no mount in the spec covers."""
 
 
-OUT_OF_MEMORY = "the task was killed because it used more memory than its limit allows or the host has available"
+OUT_OF_MEMORY = "the task was killed because it exceeded its memory limit or the host ran out of memory"
 """The `Exit.detail` of a task that ran out of memory."""
 
 

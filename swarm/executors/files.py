@@ -53,7 +53,7 @@ def apply_file_permissions(
                 continue
             raise ExecutorError(
                 f"cannot change the owner of {use.kind} {use.name} to user {user}, group {group}: this node "
-                "does not run as root; run the node as root, or specify neither an owner nor a mode"
+                f"does not run as root; run the node as root, or omit the {use.kind}'s owner and mode"
             ) from None
         except OSError as error:
             raise TemporaryError(f"cannot set the owner and mode of {use.kind} {use.name}: {error.strerror}") from None

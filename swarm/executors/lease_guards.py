@@ -47,7 +47,7 @@ class LeaseGuardMixin:
         """Return the markers that identify the task's processes. Raises `ExecutorError` if the processes are not
         visible on this host.
         """
-        raise ExecutorError("this executor does not support locating the processes of its tasks")
+        raise ExecutorError("this executor cannot identify the host processes of a task")
 
 
 add_released_names(__name__)

@@ -107,7 +107,7 @@ class SimTransfer:
             if waited_s < REQUEST_SKEW_MAX_S:
                 self._world.checkers.fail(
                     f"a target node reported an unknown transfer token after only {waited_s:.1f} s; the target must wait "
-                    "for the source node to receive its request"
+                    "until the source node has received the send request"
                 )
 
     def make_handlers(self) -> Mapping[type, Callable[[SimMachine, Any], Awaitable[object]]]:
@@ -270,8 +270,8 @@ class SimTransfer:
         names, token = list_affected_volumes(request), request.token
         if trio.current_time() < target.given_up.get(token, -inf) + ABANDONED_ROUND_RETRY_DELAY_MIN_S:
             self._world.checkers.fail(
-                f"an abandoned replication round of volume {names[0]} paused its service again before the retry "
-                "delay had passed"
+                f"the containers of volume {names[0]} were paused again after an abandoned replication round, "
+                "before the retry delay had elapsed"
             )
         containers = sorted({user.container for name in names for user in source.disk.list_mounts(name)})
         await pause_for_snapshot(self._world, self._entropy, containers)

@@ -211,9 +211,9 @@ async def test_running_task_may_be_rejected_only_if_it_violates_constraints(auto
 async def test_task_without_a_reason_is_a_violation() -> None:
     slot = SingleSlot()
     slot.commit(Create(evolve(slot.old, id=TaskId("mute"), slot=Slot(2), reason=None)))
-    assert ["task mute is RUNNING (desired RUNNING) without a reason" in it for it in slot.checkers.violations] == [
-        True
-    ]
+    assert [
+        "task mute is RUNNING (desired RUNNING) but has no recorded reason" in it for it in slot.checkers.violations
+    ] == [True]
 
 
 @pytest.mark.parametrize(("led_s", "fails"), [(5.0, True), (14.0, False)])
@@ -225,7 +225,7 @@ async def test_new_leader_must_not_mark_node_down_before_it_could_reconnect(
     slot.checkers.check_raft_turn(make_machine("m1"), "m1", make_member(1, 1, leads=True, last=0, commit=0))
     await trio.sleep(led_s)
     slot.see(NodeState.DOWN)
-    assert ["DOWN by a leader that had been in office for only 5.0 s" in it for it in slot.checkers.violations] == [
+    assert ["DOWN by a leader that was elected only 5.0 s earlier" in it for it in slot.checkers.violations] == [
         True
     ] * fails
 

@@ -153,7 +153,7 @@ def _get_confinement(workload: Workload) -> Confinement | None:
 def _check_privilege_granted(confinement: Confinement, subject: str, privilege: Privilege | None) -> None:
     if privilege is not None and privilege not in confinement.granted:
         raise _build_missing_privilege_error(
-            subject, privilege, "an admin can grant the privileges by declaring the setting in the service"
+            subject, privilege, "an admin can grant the privileges by declaring this setting in the service spec"
         )
 
 

@@ -152,7 +152,7 @@ class TaskContainer:
                 if name == image.id or await self._name_refers_to_image(name, image.id):
                     return
                 await self._engine.call(lambda api: api.remove_container(self.name, v=True))
-        raise TemporaryError(f"image {image.name} was deleted while a container was being created from the image")
+        raise TemporaryError(f"cannot create the container: image {image.name} was deleted in the meantime")
 
     async def _name_refers_to_image(self, name: str, image: str) -> bool:
         """Return True if `name` refers to the image whose ID is `image`."""

@@ -130,7 +130,7 @@ def _describe_write_conflict(api: APIClient, container: str, service_id: str, cl
             return (
                 f"container {name} writes to {writable_paths[min(shared)]}, which this task also mounts; "
                 f"stop that container (`{stop_command}`) to let this task start, or set the "
-                f"container label {SHARED_DATA_LABEL}=true to allow both containers to write there"
+                f"container label {SHARED_DATA_LABEL}=true to allow both containers to write to that path"
             )
     return ""
 

@@ -165,7 +165,7 @@ class StackBridges:
             try:
                 await self._create_network(name, options, block, {"Driver": "default", "Config": [{"Subnet": subnet}]})
             except EngineRefused as error:
-                log.debug("cannot assign network %s the subnet %s: %s", name, subnet, error)
+                log.debug("cannot create network %s with subnet %s: %s", name, subnet, error)
             else:
                 return True
         return False

@@ -291,7 +291,7 @@ def _describe_unenforced_limits(unenforced: Sequence[str]) -> str:
         controller, _, reason = text.partition(": ")
         if controller == "memory":
             notes.append(
-                f"the kernel does not enforce the memory limit, so the node checks memory usage once per second: {reason}"
+                f"the kernel does not enforce the memory limit ({reason}); instead, the node checks memory usage once per second"
             )
         else:
             notes.append(f"the {controller} limit is not enforced: {reason}")

@@ -73,7 +73,9 @@ def prepare_launch(
         raise ExecutorError("the service has no command")
     for text in (*spec.command, *spec.env, spec.dir, spec.user):
         if "\0" in text:
-            raise ExecutorError(f"{text!r} contains a NUL character, which is not allowed in a command or variable")
+            raise ExecutorError(
+                f"{text!r} contains a NUL character, which is not allowed in a command or an environment variable"
+            )
     account = _resolve_account(spec.user)
     env = _build_environment(workload, spec, node_env, account)
     directory = _validate_working_directory(spec.dir)
@@ -186,7 +188,7 @@ def _resolve_account(user: str) -> accounts.Account | None:
         return None
     raise ExecutorError(
         f"this node runs as {node_account.name or node_account.user_id} and is not permitted to start a task as {user}; run the "
-        "node as root, or omit the user"
+        "node as root, or do not specify a user for the service"
     )
 
 
@@ -205,7 +207,7 @@ def _build_environment(
     for entry in spec.env:
         name, equals, value = entry.partition("=")
         if not name:
-            raise ExecutorError(f"environment entry {entry!r} has no name; write NAME=value")
+            raise ExecutorError(f"environment entry {entry!r} has no variable name; use the form NAME=VALUE")
         if equals:
             env[name] = value
         else:

@@ -42,10 +42,11 @@ INTERLEAVED_SCAN_BYTES_MAX = 64 << 10
 interleaved.
 """
 GAP_ROTATED_MESSAGE = (
-    f"older output was dropped: the last {OUTPUT_RETAINED_BYTES >> 20} to {OUTPUT_BYTES_MAX >> 20} MiB are kept"
+    f"older output was dropped: only the last {OUTPUT_RETAINED_BYTES >> 20} to {OUTPUT_BYTES_MAX >> 20} MiB are kept"
 )
 GAP_TRUNCATED_MESSAGE = (
-    "older output was lost because a program truncated the log, as >/dev/{} does; use >>/dev/{} or >&{} to append"
+    "older output was lost because a program truncated the log, for example with `>/dev/{}`; "
+    "to append instead, use `>>/dev/{}` or `>&{}`"
 )
 
 

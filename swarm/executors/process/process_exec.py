@@ -94,7 +94,7 @@ class ProcessExecRunner:
             env=(*terminal, *self.spec.env, *program.env),
         )
         if any("\0" in text for text in (*program.command, *spec.env, spec.dir, spec.user)):
-            raise ExecutorError("a command or variable cannot contain a NUL character")
+            raise ExecutorError("commands and environment variables cannot contain NUL characters")
         parameters = prepare_exec(self.workload, spec, self.env, self.scratch, program.command)
         groups = self.groups()
         limits = str(self.open_files or ""), parameters.directory, str(len(groups)), *groups

@@ -85,7 +85,7 @@ class TaskProcesses:
         if denied:
             text = (
                 "this node does not run as root and is not permitted to stop processes that switched to "
-                f"another user, for example with sudo: {_format_pids(denied)}"
+                f"another user (for example, with sudo): {_format_pids(denied)}"
             )
             raise TemporaryError(text)
 

@@ -260,7 +260,7 @@ class Checkers:
         led_s = trio.current_time() - self.raft.led_since.get(term, -inf)
         if led_s < MISSED_HEARTBEATS_MAX * (1 - HEARTBEAT_JITTER_FRACTION_MAX) * settings.heartbeat_period_s:
             name = after.description.hostname or after.id
-            self.fail(f"node {name} was marked DOWN by a leader that had been in office for only {led_s:.1f} s")
+            self.fail(f"node {name} was marked DOWN by a leader that was elected only {led_s:.1f} s earlier")
 
     def _check_task(self, before: Any, after: Any) -> None:
         if after is None:
@@ -270,7 +270,9 @@ class Checkers:
                 )
             return
         if after.reason is None:
-            self.fail(f"task {after.id} is {after.status.state.name} (desired {after.desired.name}) without a reason")
+            self.fail(
+                f"task {after.id} is {after.status.state.name} (desired {after.desired.name}) but has no recorded reason"
+            )
         if before is not None:
             if after.status.state < before.status.state:
                 self.fail(

@@ -143,5 +143,5 @@ class MaintenanceRules:
             task = store.task(work.task_id)
             if is_replicated and has_holder and since < settled and task is not None and task.is_live:
                 self._checkers.fail(
-                    f"a drill was allowed although the drill would roll volume {volume.name} back to its replica"
+                    f"a drill was allowed although it would roll volume {volume.name} back to its replica"
                 )

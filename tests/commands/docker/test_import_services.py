@@ -206,7 +206,7 @@ def test_move_plan_lists_volumes_and_ports(monkeypatch: pytest.MonkeyPatch, caps
     import_services.import_docker(daemon, ("web",), None, plan_only=True, move_services=True)
     text = capsys.readouterr().out
     assert (
-        "the service is stopped in Docker Swarm first, since it writes to volume v; traffic to port 8080 is routed to "
-        "the imported service as soon as that service is running" in text
+        "the service is stopped in Docker Swarm first, since it writes to volume v; traffic to port 8080 will be routed to "
+        "the imported service as soon as it is running" in text
     )
     assert not daemon.made

@@ -34,7 +34,7 @@ pytestmark = pytest.mark.integration
         (task("true", dir="relative"), ["'relative'", "absolute"]),
         (task("true", user="nobody-at-all"), ["'nobody-at-all'", "does not exist"]),
         (task("true", user=":x"), ["invalid user"]),
-        (task("true", env=("=x",)), ["'=x'", "NAME=value"]),
+        (task("true", env=("=x",)), ["'=x'", "NAME=VALUE"]),
         (task("true", "a\0b"), ["NUL"]),
     ],
 )

@@ -149,7 +149,7 @@ def check_routes(place: NodeNetwork, routes: Iterable[IpRoute]) -> None:
                 f"subnet {subnet} of network {place.name} overlaps an existing route on this host: {route_description}"
             )
             if route.device.startswith(BRIDGE_NAME_PREFIX):
-                raise TemporaryError(f"{message}; waiting for the cluster network that owns the route to be removed")
+                raise TemporaryError(f"{message}; waiting for the removal of the cluster network that owns the route")
             raise ExecutorError(f"{message}; create the network with a different `--subnet`")
 
 

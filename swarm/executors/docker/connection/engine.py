@@ -246,7 +246,7 @@ class Engine:
 
     def _make_unreachable_error(self, reason: str) -> TemporaryError:
         if not has_engine(self._env):
-            return TemporaryError("no Docker Engine was found on this host; an engine is required only for containers")
+            return TemporaryError("no Docker Engine was found on this host; only container tasks require one")
         return TemporaryError(
             f"the Docker Engine at {self.address} is not responding ({reason}); "
             + suggest_remedy(reason, "check that the engine is running with `systemctl status docker`")

@@ -111,7 +111,7 @@ def test_conflicting_routes_are_rejected() -> None:
         ):
             check_routes(PLACE, [route])
     with pytest.raises(
-        TemporaryError, match="on swarm-6; waiting for the cluster network that owns the route to be removed"
+        TemporaryError, match="on swarm-6; waiting for the removal of the cluster network that owns the route"
     ):
         check_routes(PLACE, [IpRoute("10.64.0.0/16", "swarm-6", True)])
 
