@@ -121,5 +121,5 @@ def _extract_message(data: bytes, fields: dict[str, str]) -> bytes:
         text = unquote(fields.get("grpc-message", "")) or f"HTTP status {fields.get(':status', 'unknown')}"
         raise CsiCallError(GRPC_STATUS_CODES[int(code)] if is_known else "UNKNOWN", text)
     if len(data) < 5 or data[0] or len(data) - 5 != int.from_bytes(data[1:5], "big"):
-        raise CsiCallError("INTERNAL", "the response is not a single uncompressed message")
+        raise CsiCallError("INTERNAL", "invalid gRPC response: expected exactly one uncompressed message")
     return data[5:]

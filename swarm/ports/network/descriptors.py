@@ -30,7 +30,7 @@ class DescriptorInbox:
         with connection:
             credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
             if _PEER_CREDENTIALS.unpack(credentials)[1] not in (0, os.geteuid()):
-                raise PermissionError("the file descriptor was sent by a process of another user")
+                raise PermissionError("the file descriptor was sent by another user's process")
             return socket.recv_fds(connection, 1, 1)[1][0]
 
     def __enter__(self) -> DescriptorInbox:

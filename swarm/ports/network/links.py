@@ -283,7 +283,7 @@ class NetworkDevices:
                 await self._check_rules(rules)
             return
         raise LinkError(
-            f"checking this host's support for tunnels and rules took more than {seconds_max:g} s; will retry"
+            f"timed out after {seconds_max:g} s while checking for VXLAN and nftables support on this host; will retry"
         )
 
     async def _check_rules(self, rules: str) -> None:
@@ -333,7 +333,7 @@ class NetworkDevices:
         if not is_file(_BRIDGE_NF_SYSCTLS[0]):
             await self._run_network_tool("modprobe", "br_netfilter", may_fail=True)
             if not is_file(_BRIDGE_NF_SYSCTLS[0]):
-                raise LinkError("the kernel has no module br_netfilter")
+                raise LinkError("the br_netfilter kernel module is not available")
             for setting in _BRIDGE_NF_SYSCTLS:  # the module defaults to 1, which would cut off virtual machines
                 write_bytes(setting, b"0")
         await self._run_network_tool("ip", "route", "replace", "local", addresses, "dev", bridge)

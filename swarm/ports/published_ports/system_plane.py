@@ -240,7 +240,7 @@ class SystemDataPlane:
         except LinkError as error:
             problem = str(error)
         if problem and problem != self._firewall_error:
-            log.warning("other firewalls on this host may block clients from published ports: %s", problem)
+            log.warning("other firewalls on this host may block access to published ports: %s", problem)
         self._firewall_error = problem
 
     async def _relay_ipv6(self) -> None:
@@ -257,7 +257,9 @@ class SystemDataPlane:
                 lock.bind(_LOCK_ADDRESS)
             except OSError:
                 lock.close()
-                raise MeshOwnedByOtherNode("a node of another cluster publishes ports on this host") from None
+                raise MeshOwnedByOtherNode(
+                    "a node from another cluster is already publishing ports on this host"
+                ) from None
             self._lock = lock
 
     def _release_host_lock(self) -> None:

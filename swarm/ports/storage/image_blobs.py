@@ -64,7 +64,7 @@ class Blob:
         keeps its original depth, because its readers rely on that value.
         """
         if self.size not in (UNKNOWN_SIZE_OR_DEPTH, size):
-            raise BlobError(f"one node reports the blob's size as {size} bytes and another as {self.size}")
+            raise BlobError(f"blob size mismatch: one node reports {size} bytes and another reports {self.size}")
         free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
         if size - self.have > max(0, free):
             needed, available = format_megabytes(size - self.have), format_megabytes(max(0, free))
@@ -77,7 +77,7 @@ class Blob:
     def write(self, data: bytes) -> None:
         """Append data to the blob. Raises `BlobDiskFull` if the disk is full."""
         if self.have + len(data) > self.size != UNKNOWN_SIZE_OR_DEPTH:
-            raise BlobError("received more bytes than were announced")
+            raise BlobError("the received data exceeds the blob's declared size")
         try:
             if self._file < 0:
                 self._file = disk.open_append(str(self._path))

@@ -123,7 +123,7 @@ def _refuse_copied_links(directory: str) -> None:
             continue
         if info.st_mtime == COPIED_LINK_MTIME:
             raise tarfile.TarError(
-                f"{shorten_path(path)!r} is a symbolic link that an earlier copy created, so it will not be followed; "
+                f"refusing to follow {shorten_path(path)!r}, a symbolic link that an earlier copy created; "
                 "remove the link, or specify the directory that it points to"
             )
         followed += 1

@@ -174,8 +174,8 @@ class SqliteTaskStore:
         self._close()
         quarantine_path = self._path.with_suffix(".damaged")
         log.error(
-            "%s is damaged (%s) and was renamed to %s. Tasks whose records were lost will be adopted from the "
-                "managers",
+            "%s is damaged (%s) and was renamed to %s. Tasks whose records were lost will be adopted when the "
+                "managers send this node its assignments",
             self._path, error, quarantine_path,
         )  # fmt: skip
         os.replace(self._path, quarantine_path)

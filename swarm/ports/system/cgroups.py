@@ -206,7 +206,7 @@ def create_task_cgroups(parents: tuple[CgroupParent, ...], name: str, limits: Cg
         return TaskCgroups()
     tracked = ""
     directories: list[str] = []
-    missing = dict.fromkeys(limits.required_controllers, "the node cannot write to any control group of this machine")
+    missing = dict.fromkeys(limits.required_controllers, "the node has no writable control group on this machine")
     for parent in parents:
         controllers = [
             controller

@@ -155,7 +155,7 @@ class DiskVolumeStorage:
         if volume not in self._folders:
             self.find_volume(volume)
         if volume not in self._folders:
-            raise VolumeError(f"volume {volume} is not on this node, or this daemon cannot change its files")
+            raise VolumeError(f"volume {volume} is not on this node, or this daemon cannot modify the volume's files")
         return self._folders[volume]
 
     def _get_path(self, volume: str, name: str) -> Path:

@@ -515,7 +515,7 @@ def _describe_directory(volume: str, location: str) -> str:
 
 def _make_mismatch_error(volume: str, location: str) -> VolumeError:
     return VolumeError(
-        f"{_describe_directory(volume, location)} has different data on this node than the managers expect"
+        f"the data in {_describe_directory(volume, location)} on this node is not what the managers expect"
     )
 
 

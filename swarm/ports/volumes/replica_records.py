@@ -165,7 +165,7 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
                 if time.monotonic() > until:
                     raise PauseTooLong(
                         "so much data has changed that a snapshot would pause the containers for more than "
-                        f"{limit_s:g} s; use XFS or btrfs to shorten the pause"
+                        f"{limit_s:g} s; store the volume on XFS or btrfs to shorten the pause"
                     )
             spool.seek(0)
     except BaseException:

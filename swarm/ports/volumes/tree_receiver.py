@@ -102,7 +102,7 @@ class TreeReceiver:
                     raise PathTooLong(decode_path(entry["name"])) from None
                 raise
         elif "size" in entry:
-            assert self._file is not None, "a size must follow the blocks of an open file"
+            assert self._file is not None, "a file must be open when its size entry arrives"
             if os.fstat(self._file.fileno()).st_size != entry["size"]:
                 os.ftruncate(self._file.fileno(), entry["size"])
                 self._changed[self._path] = None

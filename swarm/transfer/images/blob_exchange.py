@@ -200,7 +200,7 @@ class BlobExchange:
                     raise recompressed
                 is_cut_off = set(sources.holders) <= unreachable.keys()
                 if is_cut_off and not received:
-                    raise HoldersUnreachable("no node that has the image accepts connections")
+                    raise HoldersUnreachable("cannot connect to any node that has the image")
                 if trio.current_time() > progress_at + STALL_TIMEOUT_S:
                     raise HoldersUnreachable(reason) if is_cut_off else BlobError(reason)
                 refuses_redirects = True

@@ -224,7 +224,7 @@ class ImageTransfer:
             substitutes = await self._read_manifests(local_digest)
             if not _collect_config_digests(substitutes) & _collect_config_digests(manifests):
                 raise BlobError(
-                    f"a node offered {local_digest} as a substitute, but that is a different image"
+                    f"the substitute {local_digest} offered by another node does not match the requested image"
                 ) from None
             manifests |= substitutes
             id = await self._pull_image(local_digest, layers, on_progress)

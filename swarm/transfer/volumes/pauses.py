@@ -130,7 +130,7 @@ class ContainerPauses:
                 self._record.write(recorded)  # somebody else paused it, so this process must not unpause it
             raise
         if container in self._unanswered:
-            raise EngineUnavailable(f"the engine did not pause container {container} in time")
+            raise EngineUnavailable(f"timed out waiting for the engine to pause container {container}")
 
     async def _unpause_recorded_containers(self) -> list[str]:
         """Unpause the containers that are recorded as paused, and return those that really were paused. A container

@@ -32,7 +32,7 @@ def make_node_images(
             return transfer.ImageInventory((), 4243, "", False)
         if orders is not None:
             orders.append(request)
-        return Failure(kind, "no node that has the image accepts connections")
+        return Failure(kind, "cannot connect to any node that has the image")
 
     made = NodeImages(
         cast(NodeContext, SimpleNamespace()),

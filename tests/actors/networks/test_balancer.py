@@ -100,7 +100,7 @@ async def test_name_resolves_to_the_virtual_ip_once_it_routes_to_tasks(autojump_
 
 async def test_name_resolves_to_tasks_while_virtual_ip_setup_is_retried(autojump_clock: Any) -> None:
     node = Node()
-    node.machine.refusing = "the kernel has no module br_netfilter"
+    node.machine.refusing = "the br_netfilter kernel module is not available"
     async with node.life():
         await node.tell(SERVICE, ONE, full=True)
         assert node.find() == ("10.64.7.2",)

@@ -386,7 +386,7 @@ def test_promotion_refuses_other_data_and_creates_nothing(tmp_path: Path) -> Non
         (PromotionSource.DIRECTORY, ""),
         (PromotionSource.DIRECTORY, "fork"),
     ):
-        with pytest.raises(VolumeError, match="different data"):
+        with pytest.raises(VolumeError, match="is not what the managers expect"):
             promote(node.storage, source, token=token)
     shutil.rmtree(tmp_path / "db")
     with pytest.raises(VolumeError, match="not on this node"):
@@ -422,7 +422,7 @@ def test_deleting_unique_data_needs_force(mounted: Content, tmp_path: Path) -> N
     node, token = Node(tmp_path, S1, mounted), "one" if mounted.marker else ""
     with pytest.raises(VolumeError, match="can be deleted only by force"):
         procedures.delete(node.storage, "db", "", token)
-    with pytest.raises(VolumeError, match="different data"):
+    with pytest.raises(VolumeError, match="is not what the managers expect"):
         procedures.delete(node.storage, "db", "", "fork", is_forced=True)
     procedures.delete(node.storage, "db", "", token, is_forced=True)
     assert node.summarize() == {"": ("unmarked", "", ""), "s1": ("replica", "one", "a")}

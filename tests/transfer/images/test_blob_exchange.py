@@ -169,7 +169,7 @@ async def _disk_is_full(them: Nodes) -> None:
 @pytest.mark.parametrize(
     ("fault", "kind", "text"),
     [
-        (_source_is_gone, HoldersUnreachable, "no node that has the image accepts connections"),
+        (_source_is_gone, HoldersUnreachable, "cannot connect to any node that has the image"),
         (_disk_is_full, BlobDiskFull, "an image layer needs 2.1 MB of disk space, but only 0.0 MB is free"),
     ],
 )

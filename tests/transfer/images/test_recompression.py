@@ -206,6 +206,6 @@ async def test_peer_cannot_substitute_another_image(tmp_path: Path, autojump_clo
 
         bad.transfer.exchange = BlobExchange(bad.engine.blobs, bad.dial, SeededEntropy("0"), lie)
         bad.engine.blobs.add(offered.manifests[offered.digest].encode())
-        with pytest.raises(BlobError, match="is a different image"):
+        with pytest.raises(BlobError, match="does not match the requested image"):
             await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "bad")
         nursery.cancel_scope.cancel()

@@ -75,7 +75,7 @@ def check_wal(log_path: Path, marker: LogEnd | None, boot_id: str) -> str:
         marker is not None and marker.boot == boot_id and _find_last_row(log_path) >= marker.row
     ):
         problem = (
-            f"{path.name} has a bad checksum at or after frame {wal.valid + 1}, with complete writes after the "
+            f"{path.name} has a bad checksum at or after frame {wal.valid + 1}, and complete writes follow the "
             "damaged frame"
         )
         raise make_corruption_error(log_path, problem, "the later writes may have been acknowledged and would be lost")
