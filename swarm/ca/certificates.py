@@ -349,7 +349,7 @@ def _build_trust_path(chain: list[x509.Certificate], roots: list[x509.Certificat
             if is_signed_by(certificate, root):
                 return (*chain[1 : position + 1], root)
         if position + 1 < len(chain) and not is_signed_by(certificate, chain[position + 1]):
-            raise CertificateError("the chain is out of order: a certificate was not signed by the one after it")
+            raise CertificateError("the chain is out of order: each certificate must be signed by the next one")
     raise CertificateError("the certificate was not signed by this cluster's root CA: it belongs to another cluster")
 
 
@@ -374,8 +374,8 @@ def _check_is_ca_certificate(certificate: x509.Certificate) -> None:
 def _check_authority_dates(certificate: x509.Certificate, now: float) -> None:
     if not certificate.not_valid_before_utc.timestamp() <= now <= certificate.not_valid_after_utc.timestamp():
         raise CertificateError(
-            f"the signing certificate is valid from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} to "
-            f"{certificate.not_valid_after_utc:%Y-%m-%d %H:%M} UTC only; check this machine's clock"
+            f"the signing certificate is only valid from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} to "
+            f"{certificate.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; check this machine's clock"
         )
 
 

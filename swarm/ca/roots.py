@@ -108,7 +108,7 @@ def check_new_root(root_pem: bytes, key_pem: bytes | None, now: float) -> None:
     if not validity.not_before <= now <= validity.not_after - ROOT_LIFETIME_MIN_S:
         raise CertificateError(
             f"the certificate is valid from {root.not_valid_before_utc:%Y-%m-%d} to "
-            f"{root.not_valid_after_utc:%Y-%m-%d}; a root certificate must be valid now and for another year"
+            f"{root.not_valid_after_utc:%Y-%m-%d}; a root certificate must already be valid and remain valid for at least a year"
         )
     if key_pem is not None and root.public_key() != load_authority_key(key_pem).public_key():
         raise CertificateError("the private key does not belong to the certificate")

@@ -92,7 +92,7 @@ def check_token_matches_root(token: JoinToken, root_pem: bytes) -> None:
     """Raise `TokenError` unless the token was created for these roots."""
     if not hmac.compare_digest(token.digest, compute_root_digest(root_pem)):
         raise TokenError(
-            "this join token is not for the cluster that answered: the token's digest does not match the cluster's root "
+            "this join token is not for the cluster at this address: its digest does not match the cluster's root "
             f"certificate; check the address, or {_TOKEN_HINT}"
         )
 

@@ -114,4 +114,4 @@ def _translate_connection_errors() -> Iterator[None]:
     except OSError as error:
         raise EngineUnavailable(f"cannot connect to the Docker Engine: {error}") from None
     except HttpClientError as error:
-        raise EngineUnavailable(f"the Docker Engine failed: {error}") from None
+        raise EngineUnavailable(f"the request to the Docker Engine failed: {error}") from None

@@ -399,7 +399,7 @@ class Raft(RaftView):
         state = self._state
         if high > state.delivered:
             raise InvariantBroken(
-                f"entry {high} was requested again, but entries were delivered only through index {state.delivered}"
+                f"cannot redeliver entry {high}: entries were delivered only through index {state.delivered}"
             )
         return state.log.slice(low, high, state.config.apply_bytes_max, high) if low <= high else ()
 

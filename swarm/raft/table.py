@@ -39,7 +39,9 @@ def _ignore_stale(state: RaftState, message: RaftMessage) -> None:
 
 
 def _fail_on_second_leader(state: RaftState, message: RaftMessage) -> None:
-    raise InvariantBroken(f"members {message.sender:x} and {state.id:x} are both the leader of term {state.term}")
+    raise InvariantBroken(
+        f"members {message.sender:x} and {state.id:x} both claim to be the leader in term {state.term}"
+    )
 
 
 _COMMON_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = {

@@ -24,8 +24,8 @@ requests from such a node are rejected.
 
 LOCAL_ONLY_MESSAGE = "this command applies to a single node and must be run on that node"
 CERTIFICATE_REPLACED_MESSAGE = (
-    "this certificate was replaced when the manager's disk was locked, so it comes from an old copy of the disk; "
-    "`swarm leave --force` erases that copy, then the machine can join again with a token"
+    "this certificate was replaced when the manager's disk was locked, so the node must be running from an old copy "
+    "of the disk; run `swarm leave --force` to erase that copy, then join again with a token"
 )
 
 

@@ -59,7 +59,9 @@ def get_declaration(message: object) -> WireMessage:
     """Return the wire declaration of a message. Raises `TypeError` for a message that must not leave its node."""
     declared = find_declaration_by_class(type(message))
     if declared is None:
-        raise TypeError(f"{type(message).__name__} is not declared with @wire_message: it must not leave its node")
+        raise TypeError(
+            f"{type(message).__name__} is not declared with @wire_message, so it cannot be sent to another node"
+        )
     return declared
 
 
@@ -96,7 +98,7 @@ def encode_reply(declaration: WireMessage, value: Any) -> bytes:
     """Encode the body of a reply or stream item. Raises INVALID if it exceeds the size limit."""
     if declaration.reply in (None, NoneType):
         if value is not None:
-            raise TypeError(f"{declaration.tag} must be answered with None, not with a {type(value).__name__}")
+            raise TypeError(f"the reply to {declaration.tag} must be None, not {type(value).__name__}")
         return b""
     return _check_body_size(
         declaration, _pack(get_encoder(declaration.reply)(value)), "answer", is_from_node=declaration.by_nodes

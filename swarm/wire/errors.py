@@ -30,7 +30,7 @@ def to_peer_error(error: SwarmError, *, was_started: bool = False) -> SwarmError
         return error
     details = {"reason": error.text, **error.details}
     if isinstance(error, ActorCrashed):
-        text = f"a daemon component crashed, see the node's log; {OUTCOME_UNKNOWN_MESSAGE}"
+        text = f"a daemon component crashed (see the node's log); {OUTCOME_UNKNOWN_MESSAGE}"
         return SwarmError(error.code, text, details)
     text = "the node is stopping or is no longer the leader"
     if was_started:

@@ -65,7 +65,7 @@ async def _dial_any_manager(login: UserLogin, net: Net) -> Transport:
             problems[str(error)] = None
     hint = "if your login has expired, run `swarm user invite NAME` on a manager to get a new login command"
     raise SwarmError(
-        ErrorCode.UNAVAILABLE, f"no manager of {login.name} answers: {'; '.join(problems)}", {"hint": hint}
+        ErrorCode.UNAVAILABLE, f"cannot connect to any manager of {login.name}: {'; '.join(problems)}", {"hint": hint}
     )
 
 

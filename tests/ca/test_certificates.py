@@ -151,7 +151,7 @@ def test_previously_verified_chain_is_rechecked_for_expiry() -> None:
     assert pki.verify_chain(worker, ROOT, NOW) == pki.verify_chain(worker, ROOT, NOW + DAY)
     with pytest.raises(pki.CertificateExpired):
         pki.verify_chain(worker, ROOT, NOW + 91 * DAY)
-    with pytest.raises(pki.CertificateError, match="the signing certificate is valid"):
+    with pytest.raises(pki.CertificateError, match="the signing certificate is only valid"):
         pki.verify_chain(worker, ROOT, NOW + pki.ROOT_VALIDITY_S + DAY)
 
 
@@ -168,7 +168,7 @@ def test_error_points_to_the_clock_if_it_is_far_behind_or_ahead() -> None:
     with pytest.raises(pki.CertificateError, match="in the future by this machine's clock"):
         pki.verify_chain(issue_leaf(now=NOW + DAY), ROOT, NOW)
     for now in (NOW - DAY, NOW + pki.ROOT_VALIDITY_S + DAY):
-        with pytest.raises(pki.CertificateError, match=r"the signing certificate is valid from .* check this"):
+        with pytest.raises(pki.CertificateError, match=r"the signing certificate is only valid from .* check this"):
             pki.verify_chain(issue_leaf(), ROOT, now, grace_s=30 * 365 * DAY)
 
 

@@ -158,7 +158,7 @@ P256 = ec.generate_private_key(ec.SECP256R1())
         ((NEW, b"junk"), "cannot be read"),
         ((b"junk", NEW_KEY), "cannot be read"),
         ((b"x" * 100_000, NEW_KEY), "too large"),
-        (make_custom_root(P256, days=300), "another year"),
+        (make_custom_root(P256, days=300), "at least a year"),
         (make_custom_root(P256, path_length=0), "path length"),
         (make_custom_root(P256, may_sign=False), "CA:TRUE"),
         (make_custom_root(rsa.generate_private_key(65537, 1024)), "2048"),

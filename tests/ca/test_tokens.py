@@ -63,7 +63,7 @@ def test_error_explains_the_problem_without_revealing_the_secret(text: str, says
 
 
 def test_token_of_another_cluster_is_detected_by_its_digest() -> None:
-    with pytest.raises(TokenError, match="not for the cluster that answered"):
+    with pytest.raises(TokenError, match="not for the cluster at this address"):
         check_token_matches_root(parse_token(WORKER), make_root(2))
 
 

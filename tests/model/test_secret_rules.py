@@ -52,7 +52,7 @@ def test_file_size_must_be_between_one_byte_and_the_swarmkit_limit(kind: FileKin
     most = FILE_BYTES_MAX[kind]
     assert most == {SECRET: 511_999, CONFIG: 1_023_999}[kind]
     assert find_file_problems(kind, "a", b"x") == find_file_problems(kind, "a", bytes(most)) == []
-    assert find_file_problems(kind, "a", b"") == [f"{kind} a is empty; it must have at least one byte"]
+    assert find_file_problems(kind, "a", b"") == [f"{kind} a is empty; its content must be at least 1 byte"]
     assert find_file_problems(kind, "a", bytes(most + 1)) == [
         f"{kind} a has {most + 1} bytes; at most {most} are allowed"
     ]
@@ -114,13 +114,13 @@ def test_outside_of_containers_secrets_and_configs_have_a_directory_each(runtime
 @pytest.mark.parametrize("target", ["..", ".", "../key", "a//b", "a/./b", "/a/../b", "//a", "/", "a/", "a\0b"])
 def test_target_that_is_not_a_file_path_is_rejected(target: str) -> None:
     [text] = list_problems(CONTAINER, make_secret_use(target=target))
-    assert text.startswith(f"secret key: target {target!r} is not the path of a file")
+    assert text.startswith(f"secret key: target {target!r} is not a normalized file path")
 
 
 @pytest.mark.parametrize("target", ["a/b", "/a", "..", ".", "a\0b"])
 def test_outside_of_containers_a_target_is_a_plain_name(target: str) -> None:
     [text] = list_problems(PROCESS, make_config_use(target=target))
-    assert "a task that is not a container needs a plain file name" in text
+    assert "must be a plain file name; only container tasks support paths" in text
 
 
 @pytest.mark.parametrize(

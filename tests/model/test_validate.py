@@ -114,11 +114,11 @@ def make_container_with_mounts(*mounts: Mount) -> ContainerSpec:
         (make_spec(make_container_with_mounts(Mount("/a", subpath="c"))), "only a named volume can have a subpath"),
         (
             make_spec(make_container_with_mounts(Mount("/a", "vol", subpath="/etc"))),
-            "a relative path that stays in the volume",
+            "a relative path within the volume",
         ),
         (
             make_spec(make_container_with_mounts(Mount("/a", "vol", subpath="b/../../c"))),
-            "a relative path that stays in the volume",
+            "a relative path within the volume",
         ),
         (make_spec(ContainerSpec("nginx", health=HealthCheck(interval_s=0.0009))), "health check interval is 0.0009 s"),
         (make_spec(ContainerSpec("nginx", health=HealthCheck(timeout_s=-1.0))), "health check timeout is -1 s"),
@@ -156,7 +156,7 @@ def make_container_with_mounts(*mounts: Mount) -> ContainerSpec:
         (make_spec(ContainerSpec("nginx", isolation=Isolation(runtime="a b"))), "runtime 'a b' is not a valid name"),
         (
             make_spec(ContainerSpec("nginx", hostname="a", isolation=Isolation(uts="host"))),
-            "cannot have the host name 'a'",
+            "cannot set host name 'a'",
         ),
         (
             make_spec(ContainerSpec("nginx", devices=("/dev/fuse",))),

@@ -127,7 +127,7 @@ def test_5_2_election_timeouts_are_random_within_an_interval() -> None:
 def test_5_2_two_leaders_in_one_term_violate_an_invariant() -> None:
     lab = Lab()
     lab.become_leader()
-    with pytest.raises(InvariantBroken, match="both the leader of term 2"):
+    with pytest.raises(InvariantBroken, match="both claim to be the leader in term 2"):
         lab.step(append(2, 2, 1, 1))
 
 

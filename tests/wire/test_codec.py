@@ -81,7 +81,7 @@ def test_none_reply_is_encoded_as_empty_body() -> None:
         what = get_declaration(message)
         assert encode_reply(what, None) == b""
         assert decode_reply(what, b"") is None
-        with pytest.raises(TypeError, match="answered with None"):
+        with pytest.raises(TypeError, match="must be None"):
             encode_reply(what, "something")
 
 
@@ -99,7 +99,7 @@ def test_an_undeclared_message_is_not_encoded() -> None:
     class Secret(Request[int]):
         value: int
 
-    with pytest.raises(TypeError, match="must not leave its node"):
+    with pytest.raises(TypeError, match="cannot be sent to another node"):
         get_declaration(Secret(1))
 
 

@@ -23,4 +23,4 @@ def test_connection_error_lists_unreachable_managers(tmp_path: Path, monkeypatch
     with pytest.raises(SwarmError) as caught:
         relay.connect_to_context("far")
     assert caught.value.code is ErrorCode.UNAVAILABLE and "swarm user invite" in caught.value.details["hint"]
-    assert "no manager of far answers" in caught.value.text and "127.0.0.1:2" in caught.value.text
+    assert "cannot connect to any manager of far" in caught.value.text and "127.0.0.1:2" in caught.value.text

@@ -207,7 +207,7 @@ def find_subnet_problem(text: str) -> str | None:
         return f"subnet {subnet} contains addresses that containers cannot use; choose a subnet such as 10.8.0.0/16"
     if subnet.prefixlen > SUBNET_PREFIX_LENGTH_MAX:
         return (
-            f"subnet {subnet} is too small to give each node its own addresses; the smallest allowed subnet is "
+            f"subnet {subnet} is too small to be divided into per-node address ranges; the smallest allowed subnet is "
             f"/{SUBNET_PREFIX_LENGTH_MAX}"
         )
     return None

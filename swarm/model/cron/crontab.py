@@ -100,10 +100,7 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
             "fields as in '0 3 * * *'"
         )
     if len(words) == len(_CRON_FIELDS) + 1:
-        raise ValueError(
-            f"{quote_input(text)} has six fields: seconds are not supported, because a job takes time to start; "
-            "omit the first field"
-        )
+        raise ValueError(f"{quote_input(text)} has six fields: seconds are not supported; omit the first field")
     if len(words) != len(_CRON_FIELDS):
         raise ValueError(
             f"{quote_input(text)} has {len(words)} fields; "

@@ -79,7 +79,7 @@ def _build_resource(kind: str, values: list[str]) -> GenericResource:
         )
     if len(values) > 1:
         raise GenericResourceError(
-            f"generic resource {quote_input(kind)} is given more than one amount; {GENERIC_RESOURCE_EXAMPLE}"
+            f"generic resource {quote_input(kind)} has more than one amount; {GENERIC_RESOURCE_EXAMPLE}"
         )
     amount = int(numbers[0])
     if amount < 0:

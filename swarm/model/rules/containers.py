@@ -121,7 +121,7 @@ def _check_isolation(container: ContainerSpec) -> Iterator[str]:
         if value and value not in valid_modes:
             yield f"{namespace} mode is {quote_input(value)}; it must be {' or '.join(valid_modes)}"
     if isolation.uts and container.hostname:
-        yield f"a container that shares its node's host name cannot have the host name {quote_input(container.hostname)}"
+        yield f"cannot set host name {quote_input(container.hostname)}: the container shares the host's UTS namespace"
     if isolation.runtime and not _RUNTIME_NAME_PATTERN.match(isolation.runtime):
         yield f"runtime {quote_input(isolation.runtime)} is not a valid name; use a runtime name such as runsc"
     if isolation.network_of:
@@ -157,7 +157,7 @@ def find_log_driver_problems(driver: LogDriver) -> Iterator[str]:
                 f"; did you mean {suggestions[0]}?" if suggestions else ""
             )
         elif name == "max-file" and not re.fullmatch(r"0*[1-9][0-9]*", value):
-            yield f"log option max-file is {quote_input(value)}; it must be a number of 1 or more"
+            yield f"log option max-file is {quote_input(value)}; it must be a positive integer"
         elif name == "max-size" and not _LOG_SIZE_PATTERN.fullmatch(value):
             yield f"log option max-size is {quote_input(value)}; write a size like 10m"
 
@@ -173,7 +173,7 @@ def _check_mounts(mounts: tuple[Mount, ...]) -> Iterator[str]:
         if not mount.target.startswith("/"):
             yield f"mount target {quote_input(mount.target)} is not an absolute path"
         elif normalize_path(mount.target) == "/":
-            yield "a mount cannot replace the container's root directory; choose another target"
+            yield "a mount target cannot be the container's root directory; choose another target"
         yield from (f"mount {truncate_input(mount.target)}: {problem}" for problem in _check_mount_source(mount))
 
 
@@ -194,7 +194,7 @@ def _check_mount_source(mount: Mount) -> Iterator[str]:
     if mount.subpath and (mount.type is not MountType.VOLUME or not mount.source):
         yield "only a named volume can have a subpath"
     elif mount.subpath.startswith("/") or ".." in mount.subpath.split("/") or "\0" in mount.subpath:
-        yield f"subpath {quote_input(mount.subpath)} must be a relative path that stays in the volume"
+        yield f"subpath {quote_input(mount.subpath)} must be a relative path within the volume"
     elif len(mount.subpath) > PATH_LENGTH_MAX:
         yield f"a subpath may have at most {PATH_LENGTH_MAX} characters"
     for option in mount.options:
@@ -240,7 +240,7 @@ def _check_sysctl(name: str, network: NetworkMode) -> Iterator[str]:
         yield f"sysctl {quote_input(name)} is not namespaced, so it cannot be set for a container: {hint}"
     elif dotted.startswith("net.") and network is NetworkMode.HOST:
         yield (
-            f"sysctl {quote_input(name)} cannot be set for a container on the host network: the setting would change the node"
+            f"sysctl {quote_input(name)} cannot be set for a container on the host network: it would apply to the whole node"
         )
 
 

@@ -19,7 +19,7 @@ def check_external_ca_urls(urls: Sequence[str]) -> None:
     """Raise INVALID unless these are valid external CA URLs."""
     if len(urls) > EXTERNAL_CAS_MAX:
         raise SwarmError(
-            ErrorCode.INVALID, f"--external-ca may be given at most {EXTERNAL_CAS_MAX} times, not {len(urls)}"
+            ErrorCode.INVALID, f"--external-ca may be specified at most {EXTERNAL_CAS_MAX} times, but got {len(urls)}"
         )
     for url in urls:
         _check_url(url)

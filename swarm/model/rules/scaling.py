@@ -25,13 +25,13 @@ def find_autoscale_problems(spec: ServiceSpec) -> Iterator[str]:
         return
     low, high = rules.replicas_min, rules.replicas_max
     if not 1 <= low <= high:
-        yield f"the autoscale range {low}..{high} is invalid: write two numbers of 1 or more, the smaller one first, as in 2..10"
+        yield f"the autoscale range {low}..{high} is invalid: expected MIN..MAX with 1 <= MIN <= MAX, as in 2..10"
     elif high > TASKS_PER_SERVICE_MAX:
         yield f"the autoscale range {low}..{high} is too high: a service may have at most {TASKS_PER_SERVICE_MAX} replicas"
     if 1 <= low <= high and not low <= spec.mode.replicas <= high:
         yield (
             f"the replica count is {spec.mode.replicas}, but the service autoscales between {low} and {high}: choose a "
-            "number in that range, or change the bounds with `--autoscale MIN..MAX`, or use `--autoscale off`"
+            "number in that range, change the bounds with `--autoscale MIN..MAX`, or use `--autoscale off`"
         )
     if not rules.metrics:
         yield "autoscale needs a metric: add one, as in `--autoscale-on cpu=70%`"
@@ -42,7 +42,7 @@ def find_autoscale_problems(spec: ServiceSpec) -> Iterator[str]:
 def _check_metric(metric: ScaleMetric) -> Iterator[str]:
     name = metric.measure.value
     if not (isfinite(metric.target) and metric.target > 0):
-        yield f"autoscale on {name}: the target is {metric.target:g}; it must be more than 0"
+        yield f"autoscale on {name}: the target is {metric.target:g}; it must be greater than 0"
     elif metric.measure in UTILIZATION_METRICS and metric.target > UTILIZATION_TARGET_PERCENT_MAX:
         yield f"autoscale on {name}: the target is {metric.target:g} %; it must be at most {UTILIZATION_TARGET_PERCENT_MAX:g} %"
     if metric.measure is MetricKind.URL:
@@ -71,6 +71,6 @@ def find_at_most_one_problems(spec: ServiceSpec) -> Iterator[str]:
     for config_name, config in (("update", spec.update), ("rollback", spec.rollback)):
         if config is not None and config.order is UpdateOrder.START_FIRST:
             yield (
-                f"{config_name} order start-first runs two tasks at a time, which conflicts with the at-most-one "
+                f"{config_name} order start-first runs the old and new tasks concurrently, which conflicts with the at-most-one "
                 "option; use stop-first"
             )

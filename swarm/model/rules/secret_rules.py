@@ -45,11 +45,11 @@ def find_file_problems(kind: FileKind, name: str, data: bytes, driver: str = "")
     elif driver and (not _DRIVER_NAME_PATTERN.match(driver) or ".." in driver):
         errors.append(f"{quote_input(driver)} is not a valid secret driver name")
     elif driver and data:
-        errors.append(f"{kind.value} {name} has content and a driver; specify only one of them")
+        errors.append(f"{kind.value} {name} cannot have both content and a driver; specify only one")
     elif driver:
         pass  # the driver's replies are validated when they arrive
     elif not data:
-        errors.append(f"{kind.value} {name} is empty; it must have at least one byte")
+        errors.append(f"{kind.value} {name} is empty; its content must be at least 1 byte")
     elif len(data) > FILE_BYTES_MAX[kind]:
         errors.append(f"{kind.value} {name} has {len(data)} bytes; at most {FILE_BYTES_MAX[kind]} are allowed")
     return errors
@@ -117,6 +117,6 @@ def _check_file_target(file_label: str, reference: FileReference, container: Con
     target, path = reference.target or reference.name, reference.container_path
     if container is None:
         if "/" in target or "\0" in target or target in (".", ".."):
-            yield f"{file_label}: target {quote_input(target)} is a path; a task that is not a container needs a plain file name"
+            yield f"{file_label}: target {quote_input(target)} must be a plain file name; only container tasks support paths"
     elif "\0" in target or target.startswith("//") or path == "/" or normpath(path) != path:
-        yield f"{file_label}: target {quote_input(target)} is not the path of a file: remove '.', '..' and redundant slashes"
+        yield f"{file_label}: target {quote_input(target)} is not a normalized file path: remove '.', '..' and redundant slashes"

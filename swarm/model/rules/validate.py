@@ -118,7 +118,7 @@ def find_settings_problems(settings: ClusterSettings) -> list[str]:
 
 def _check_settings(settings: ClusterSettings) -> Iterator[str]:
     if settings.task_history_limit < -1:
-        yield f"task history limit is {settings.task_history_limit}; it must be 0 or more, or -1 to keep all"
+        yield f"task history limit is {settings.task_history_limit}; it must be 0 or more, or -1 for no limit"
     if settings.revision_history_limit < 1:
         yield f"revision history limit is {settings.revision_history_limit}; it must be 1 or more"
     if not HEARTBEAT_S_MIN <= settings.heartbeat_period_s <= HEARTBEAT_S_MAX:
@@ -127,9 +127,9 @@ def _check_settings(settings: ClusterSettings) -> Iterator[str]:
     if settings.replace_after_s is not None and settings.replace_after_s < 0:
         yield f"the replace-after delay is {settings.replace_after_s:g} s; it cannot be negative"
     if settings.certificate_expiry_s < CERTIFICATE_EXPIRY_S_MIN:
-        yield f"certificate expiry is {settings.certificate_expiry_s:g} s; it must be an hour or more"
+        yield f"certificate expiry is {settings.certificate_expiry_s:g} s; it must be at least 1 hour"
     if settings.tunnel_key_expiry_s < TUNNEL_KEY_EXPIRY_S_MIN:
-        yield f"tunnel key expiry is {settings.tunnel_key_expiry_s:g} s; it must be ten minutes or more"
+        yield f"tunnel key expiry is {settings.tunnel_key_expiry_s:g} s; it must be at least 10 minutes"
     if settings.data_path_port and not DATA_PATH_PORT_MIN <= settings.data_path_port <= DATA_PATH_PORT_MAX:
         yield (
             f"data path port is {settings.data_path_port}; it must be between {DATA_PATH_PORT_MIN} and {DATA_PATH_PORT_MAX}"
@@ -192,7 +192,7 @@ def _check_task(task: TaskSpec) -> Iterator[str]:
     yield from _check_resources("limit", task.resources.limits, memory_min)
     yield from _check_resources("reservation", task.resources.reservations, MEMORY_MIN_BYTES)
     if task.resources.pids_limit < 0:
-        yield f"pids limit is {task.resources.pids_limit}; it must be 0 (none) or more"
+        yield f"pids limit is {task.resources.pids_limit}; it must be positive, or 0 for no limit"
     swap = task.resources.swap_bytes
     if swap is not None and (swap < 0 or not task.resources.limits.memory_bytes):
         yield "swap limit is negative" if swap < 0 else "a swap limit needs a memory limit; add --limit-memory"
@@ -266,7 +266,7 @@ def _check_stop_settings(
         and not _SIGNAL_NUMBER_PATTERN.match(name)
         and not real_time_pattern.match(name)
     ):
-        yield f"stop signal {quote_input(signal)} is not a signal: write SIGTERM, TERM or 15"
+        yield f"stop signal {quote_input(signal)} is not a signal name or number, such as SIGTERM, TERM or 15"
     if grace_s is not None:
         yield from _check_not_negative("stop grace period", grace_s)
 
@@ -329,7 +329,7 @@ def find_dependency_problems(spec: ServiceSpec) -> Iterator[str]:
     for dependency in spec.after:
         name = dependency.service.casefold()
         if not name:
-            yield "a dependency needs a service name: write `--after NAME`"
+            yield "a dependency requires a service name: use `--after NAME`"
         elif len(dependency.service) > NAME_LENGTH_MAX:
             yield f"--after {quote_input(dependency.service)}: a service name may have at most {NAME_LENGTH_MAX} characters"
         elif name == spec.name.casefold():

@@ -66,7 +66,7 @@ _TOKEN_PATTERN = re.compile(
     r"""|(?P<word>[A-Za-z_]\w*)|(?P<sign>[()|])|(?P<other>\S+))"""
 )
 _STRING_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", '"': '"', "\\": "\\"}
-_ESCAPE_HINT = 'for two literal braces write {{"{{"}}'
+_ESCAPE_HINT = 'to insert two literal braces, write {{"{{"}}'
 
 
 class TemplateError(ValueError):

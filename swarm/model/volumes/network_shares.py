@@ -41,13 +41,13 @@ def build_share_options(kind: str, source: str, options: str, secret: str) -> di
     given = [option for option in options.split(",") if option]
     if any(map(_PASSWORD_OPTION_PATTERN.match, given)):
         raise ValueError(
-            "mount options are visible to all operators: put the password into a secret, and write secret=NAME"
+            "mount options are visible to all operators: store the password in a secret and reference it with secret=NAME"
         )
     if kind == "nfs":
         host, _, path = source.rpartition(":/")
         if not host or secret:
             raise ValueError(
-                "NFS shares do not take credentials"
+                "NFS shares do not support credentials"
                 if secret
                 else f"{quote_input(source)} is not an NFS export like nas:/export/data"
             )
@@ -77,8 +77,8 @@ def find_share_credentials_problem(mount: Mount, files: Iterable[FileReference])
     if name is None or not is_share(mount) or _find_secret(name, files) is not None:
         return ""
     return (
-        f"mount {mount.target} takes its credentials from secret {quote_input(name)}, which the service does not "
-        f"have: add --secret {name}"
+        f"mount {mount.target} reads its credentials from secret {quote_input(name)}, which is not attached to "
+        f"the service: add --secret {name}"
     )
 
 
@@ -127,7 +127,7 @@ def add_share_credentials(options: Mapping[str, str], content: str) -> dict[str,
                 f"line {number} sets an option other than username, password or domain; move that option to the mount's options"
             )
         if "," in value and not name.startswith("pass"):
-            raise ValueError(f"line {number} has a comma, which only a password may contain")
+            raise ValueError(f"line {number} contains a comma; commas are allowed only in the password")
         # The kernel reads two commas as one, but the engine looks for mount flags before the kernel sees the text.
         if not REMOUNT_FLAGS.isdisjoint(value.split(",")[1:]):
             raise ValueError(

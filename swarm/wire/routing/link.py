@@ -227,10 +227,10 @@ class Link:
             if self._is_certificate_expired():
                 peer_name = describe_peer(self.peer)
                 return self.close(
-                    f"the certificate of {peer_name} has expired: the peer must renew it, or one of the clocks is wrong"
+                    f"the certificate of {peer_name} has expired: either it was not renewed or a system clock is wrong"
                 )
             if self._limits is ANONYMOUS_MUX_LIMITS and now - born >= ANONYMOUS_LINK_LIFETIME_S:
-                return self.close(f"connections without a certificate are limited to {ANONYMOUS_LINK_LIFETIME_S:g} s")
+                return self.close(f"connections without a certificate are closed after {ANONYMOUS_LINK_LIFETIME_S:g} s")
             for lane, connection in self.connections.items():
                 if self.peer.role is PeerRole.LOCAL:
                     # the kernel reports when a local client exits, and one that is waiting for its user may be silent

@@ -208,8 +208,8 @@ class Router:
                 "is newer"
             )
             hint = (
-                f"upgrade node {self.me.node_id}; if you already did, restart the daemon on that node with `swarm stop`, then "
-                "`swarm up --detach`"
+                f"upgrade node {self.me.node_id}; if it is already upgraded, restart the daemon on that node "
+                "with `swarm stop`, then `swarm up --detach`"
             )
             raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
         forwarded, address = None, incoming.link.remote_address

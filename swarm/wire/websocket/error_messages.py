@@ -14,7 +14,7 @@ def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False)
     rather than a node's certificate.
     """
     if isinstance(error, trio_websocket.ConnectionRejected):
-        return f"the server responded as a web server (status {error.status_code}), not as a swarm manager"
+        return f"the server is a web server, not a swarm manager (HTTP status {error.status_code})"
     if error is None and is_user:
         return (
             "the server closed the connection after the TLS handshake: this login is no longer valid, or "

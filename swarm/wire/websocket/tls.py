@@ -94,12 +94,15 @@ def explain_tls_error(error: BaseException | None, *, is_user: bool = False) -> 
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         if "expired" in error.verify_message or "not yet valid" in error.verify_message:
-            return f"the server's certificate is not valid now ({error.verify_message}); compare the clocks of both machines"
+            return (
+                f"the server's certificate is outside its validity period ({error.verify_message}); "
+                "compare the clocks of both machines"
+            )
         if is_user:
             return _USER_UNKNOWN_SERVER_MESSAGE
         return (
-            "the server's certificate is not from this node's cluster: the address belongs to another "
-            "cluster, is not a swarm node, or runs a backup from before the cluster's root CA was replaced"
+            "the server's certificate is not from this node's cluster: the server belongs to another "
+            "cluster, is not a swarm node, or was restored from a backup taken before the cluster's root CA was replaced"
         )
     if not isinstance(error, ssl.SSLError) or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return ""

@@ -159,7 +159,11 @@ async def test_concurrent_identical_joins_create_one_node(autojump_clock: trio.t
         ("nonsense", ErrorCode.INVALID, "swarm token worker"),
         (WORKER[:-3], ErrorCode.INVALID, "3 characters are missing"),
         (OLD, ErrorCode.DENIED, "rotated.*swarm token worker"),
-        (generate_token(OTHER_ROOT, b"x" * SECRET_RANDOM_BYTES), ErrorCode.DENIED, "not for the cluster that answered"),
+        (
+            generate_token(OTHER_ROOT, b"x" * SECRET_RANDOM_BYTES),
+            ErrorCode.DENIED,
+            "not for the cluster at this address",
+        ),
     ],
 )
 async def test_invalid_token_is_rejected_with_a_hint(

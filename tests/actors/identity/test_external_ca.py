@@ -68,7 +68,7 @@ async def test_failing_external_ca_leaves_no_files_behind() -> None:
         (b"junk", URLS, "cannot be used as the cluster's root"),
         (ROOT + pki.create_root_certificate(OTHER_KEY, SERIAL, NOW), URLS, "2 certificates"),
         (ROOT, ("http://first/sign",), "not a URL that begins with https://"),
-        (ROOT, 4 * URLS[:1], "3 times, not 4"),
+        (ROOT, 4 * URLS[:1], "3 times, but got 4"),
     ],
 )
 async def test_invalid_settings_are_rejected_before_contacting_the_external_ca(

@@ -209,7 +209,7 @@ async def test_man_in_the_middle_with_another_root_never_sees_the_token(
     async with open_scope("m") as scope:
         world = await make_world(scope)
         foreign = pki.create_root_certificate(pki.generate_key(b"f" * 40), bytes(pki.SERIAL_RANDOM_BYTES), NOW)
-        with pytest.raises(SwarmError, match="not for the cluster that answered") as caught:
+        with pytest.raises(SwarmError, match="not for the cluster at this address") as caught:
             await try_join(world, generate_token(foreign, b"w" * SECRET_RANDOM_BYTES))
         assert caught.value.code is ErrorCode.DENIED and ADDRESS in caught.value.text
         assert world.dialler.dials == [b""]

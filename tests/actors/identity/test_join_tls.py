@@ -163,7 +163,7 @@ async def test_a_machine_joins_and_opens_a_session(role: Role) -> None:
 async def test_token_of_another_cluster_is_rejected_before_it_is_sent() -> None:
     other = create_root_certificate(generate_key(b"o" * KEY_RANDOM_BYTES), bytes(SERIAL_RANDOM_BYTES), time.time())
     async with open_manager() as here, open_dialer() as dialler:
-        with pytest.raises(SwarmError, match="not for the cluster that answered"):
+        with pytest.raises(SwarmError, match="not for the cluster at this address"):
             await do_join(here, dialler, StateDir(MemoryFiles()), generate_token(other, b"x" * SECRET_RANDOM_BYTES))
 
 

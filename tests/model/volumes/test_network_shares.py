@@ -61,10 +61,10 @@ def test_cifs_mount_takes_its_credentials_from_a_secret() -> None:
     [
         ("type=nfs,source=nas,target=/d", "'nas' is not an NFS export like nas:/export/data"),
         ("type=nfs,source=nas:/d", "has no target"),
-        ("type=nfs,source=nas:/d,target=/d,secret=a", "NFS shares do not take credentials"),
+        ("type=nfs,source=nas:/d,target=/d,secret=a", "NFS shares do not support credentials"),
         ("type=cifs,source=//nas,target=/d", "'//nas' is not a CIFS share like //nas/media"),
-        ("type=cifs,source=//nas/m,target=/d,options=password=x", "put the password into a secret"),
-        ("type=cifs,source=//nas/m,target=/d,options=PASS=x", "put the password into a secret"),
+        ("type=cifs,source=//nas/m,target=/d,options=password=x", "store the password in a secret"),
+        ("type=cifs,source=//nas/m,target=/d,options=PASS=x", "store the password in a secret"),
         ("type=nfs,source=nas:/d,target=/d,volume-driver=x", "unknown field 'volume-driver'"),
     ],
 )

@@ -498,7 +498,7 @@ def test_driver_backed_secret_has_no_content_of_its_own() -> None:
     ("kind", "data", "driver", "why"),
     [
         (CONFIG, b"", "vault", "config key cannot have a driver; only secrets can"),
-        (SECRET, b"x", "vault", "secret key has content and a driver"),
+        (SECRET, b"x", "vault", "secret key cannot have both content and a driver"),
         (SECRET, b"", "../../engine", "is not a valid secret driver name"),
         (SECRET, b"", "a/../b", "is not a valid secret driver name"),
         (SECRET, b"", "a b", "is not a valid secret driver name"),

@@ -266,7 +266,7 @@ def test_unsatisfiable_start_condition_causes_a_warning(world: World) -> None:
         ([Dependency("db"), Dependency("DB", StartCondition.HEALTHY)], "depends on 'DB' twice"),
         ([Dependency("db", healthy=2)], "only valid with the condition `healthy`"),
         ([Dependency("db", StartCondition.HEALTHY, -1)], "cannot wait for -1 healthy tasks"),
-        ([Dependency("")], "needs a service name"),
+        ([Dependency("")], "requires a service name"),
     ],
 )
 def test_invalid_dependencies_are_rejected(world: World, after: list[Dependency], says: str) -> None:

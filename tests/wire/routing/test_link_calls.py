@@ -286,7 +286,7 @@ async def test_undeclared_or_misaddressed_message_is_never_sent(autojump_clock: 
     from swarm.actors.raft.messages import GetRaftStatus
 
     async with pair() as (_, _, link):
-        with pytest.raises(TypeError, match="must not leave its node"):
+        with pytest.raises(TypeError, match="cannot be sent to another node"):
             await link.ref("raft").ask(GetRaftStatus(), timeout_s=1)
         with pytest.raises(TypeError, match="must be sent to the actor 'dispatcher'"):
             await link.ref("raft").ask(NodeHeartbeat("s"), timeout_s=1)

@@ -401,7 +401,7 @@ async def test_actor_crash_is_not_reported_as_shutdown(autojump_clock: Clock) ->
     async with open_three_nodes() as nodes:
         nodes.leader.router.register("dispatcher", await nodes.leader.start("faulty", Faulty()))
         error = await get_ask_error(nodes.link, NodeHeartbeat("s"))
-        assert (error.code, "crashed, see the node's log" in error.text) == (ErrorCode.ACTOR_DIED, True)
+        assert (error.code, "crashed (see the node's log)" in error.text) == (ErrorCode.ACTOR_DIED, True)
         assert error.details["reason"] == "actor m1/faulty crashed", "the hop over the follower keeps the first reason"
 
 

@@ -187,7 +187,7 @@ async def test_expired_client_is_rejected_with_a_reason() -> None:
 
 async def test_expired_server_is_rejected() -> None:
     async with serve_on_loopback(HERE.credentials("m1", age_s=2 * DAY_S)) as (_, listener):
-        assert "not valid now" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
+        assert "outside its validity period" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
 
 
 async def test_dial_errors_name_their_cause() -> None:
@@ -422,7 +422,7 @@ async def test_unknown_path_gets_a_404_with_an_explanation() -> None:
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
-        (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", r"responded as a web server \(status 403\)"),
+        (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", r"is a web server, .* \(HTTP status 403\)"),
         (b"SSH-2.0-OpenSSH\r\n\r\n", "the handshake failed"),
     ],
 )
