@@ -95,7 +95,7 @@ class Journal:
         """
         return max([buffer[-1][0] for buffer in (self._tasks, self._others) if buffer], default=(self.begins_after, 0))
 
-    def has_all_after(self, position: EventPosition) -> bool:
+    def has_all_events_after(self, position: EventPosition) -> bool:
         """Return True if the journal still has every event after this position."""
         return position >= self._dropped and position[0] >= self.begins_after
 
@@ -126,7 +126,7 @@ class Journal:
     def _add_reconstructed_events(
         self, view: StoreView, since: Instant, recorded_events: list[ClusterEvent]
     ) -> list[ClusterEvent]:
-        if self.has_all_after(START_POSITION):
+        if self.has_all_events_after(START_POSITION):
             return recorded_events
         recorded_keys = {_make_dedup_key(event) for event in recorded_events}
         traces = [event for event in reconstruct_events(view, since) if _make_dedup_key(event) not in recorded_keys]

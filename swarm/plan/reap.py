@@ -109,7 +109,7 @@ class Reaper:
                 if after is None:
                     return (make_slot_key(task.service_id, _REVISIONS_SLOT),)
                 old = before if isinstance(before, Task) else None
-                return (make_slot_key(task.service_id, get_slot_id(task)),) if _may_be_reaped(old, task) else ()
+                return (make_slot_key(task.service_id, get_slot_id(task)),) if _may_unblock_reaping(old, task) else ()
             case Service() as service:
                 return (make_slot_key(service.id, _REVISIONS_SLOT),)
             case Node() as node if after is None or node.status.state is NodeState.DOWN:
@@ -175,7 +175,7 @@ def _reap_key(draft: _ReapDraft, key_text: str, key: PlanKey) -> bool:
     return False
 
 
-def _may_be_reaped(old_task: Task | None, new_task: Task) -> bool:
+def _may_unblock_reaping(old_task: Task | None, new_task: Task) -> bool:
     """Return True if this change to a task may allow the reaper to delete a task record in the same slot."""
     if old_task is None:
         return bool(new_task.origin)

@@ -127,7 +127,7 @@ class RaftLogReplay:
         for decision in extract_decisions(self.store, self._rehearsal.collect_proposals()):
             self._today[decision.key].setdefault(decision.value, (now, decision))
 
-    def iter_unmatched(self) -> Iterator[DecisionComparison]:
+    def iter_unmatched_decisions(self) -> Iterator[DecisionComparison]:
         """Yield the decisions that the current planners made but that never appeared in the log."""
         for decisions in self._today.values():
             decided_at, decision = next(reversed(decisions.values()))

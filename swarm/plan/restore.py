@@ -21,7 +21,7 @@ from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.user_logins import revoke_logins
-from swarm.plan.volumes.restore import require_verification
+from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 
 
 def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: str = "") -> list[str]:
@@ -31,7 +31,7 @@ def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: s
     yet.
     """
     assert store.cluster is not None, "a backup must contain a cluster object"
-    _apply_transaction(store, require_verification(store))
+    _apply_transaction(store, mark_restored_volumes_unverified(store))
     forgotten = []
     for node in list(store.nodes()):
         if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:

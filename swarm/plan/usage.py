@@ -70,7 +70,7 @@ class UsageTracker:
         self.version += is_new
         return is_new
 
-    def set_autoscaled(self, services: Mapping[ServiceId, tuple[ScaleMetric, ...]], now: float) -> None:
+    def set_autoscaled_services(self, services: Mapping[ServiceId, tuple[ScaleMetric, ...]], now: float) -> None:
         """Set the autoscaled services, and drop expired watches and stale usage reports."""
         stale = [service_id for service_id, until in self._watched.items() if until <= now]
         for service_id in stale:
@@ -81,7 +81,9 @@ class UsageTracker:
         for task_id in [task_id for task_id, report in self.tasks.items() if report.at < now - USAGE_RETENTION_S]:
             del self.tasks[task_id]
 
-    def select_measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
+    def select_measured_services(
+        self, services: Collection[ServiceId]
+    ) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
         """Return the services in `services` whose usage a node must measure, each paired with its autoscaling metrics."""
         if not self._watched and not self.scaled:
             return ()

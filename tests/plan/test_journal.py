@@ -66,7 +66,7 @@ def test_every_replay_gives_the_same_events_at_the_same_positions() -> None:
     _, log = run_sample_scenario()
     (_, first), (_, second) = log.replayed(), log.replayed()
     events = first.list_after(START_POSITION)
-    assert events == second.list_after(START_POSITION) and first.has_all_after(START_POSITION)
+    assert events == second.list_after(START_POSITION) and first.has_all_events_after(START_POSITION)
     assert [event.action for event in events if event.subject == "task"] == ["start", "start", "stop"]
     positions = [get_event_position(event) for event in events]
     assert positions == sorted(set(positions))
@@ -100,8 +100,8 @@ def test_after_a_snapshot_older_events_come_from_the_store() -> None:
     world.scale(3)
     world.run()
     store, kept = log.replayed(after=old.version, store=old)
-    assert len(log.entries) > half and not kept.has_all_after(START_POSITION)
-    assert kept.has_all_after((old.version, 0))
+    assert len(log.entries) > half and not kept.has_all_events_after(START_POSITION)
+    assert kept.has_all_events_after((old.version, 0))
     told = kept.list_since(store, Instant(0.0))
     assert [event.at for event in told] == sorted(event.at for event in told)
     notes = [event.text for event in told if event.subject == "service"]
@@ -120,7 +120,7 @@ def test_task_events_do_not_evict_operator_events(monkeypatch: pytest.MonkeyPatc
     events = kept.list_after(START_POSITION)
     assert [event.action for event in events if event.subject != "task"] == ["create"] * 2
     assert len([event for event in events if event.subject == "task"]) == 4
-    assert not kept.has_all_after(START_POSITION) and kept.has_all_after(get_event_position(events[-1]))
+    assert not kept.has_all_events_after(START_POSITION) and kept.has_all_events_after(get_event_position(events[-1]))
     assert TaskId(events[-1].id)
 
 
@@ -139,7 +139,7 @@ def test_node_described_after_its_creation_is_listed_once(monkeypatch: pytest.Mo
     world.create(spec(replicas=9))
     world.run()
     store, kept = log.replayed()
-    assert not kept.has_all_after(START_POSITION)
+    assert not kept.has_all_events_after(START_POSITION)
     for events in (kept.list_since(store, Instant(0.0)), kept.list_latest(store, 4)):
         assert [event.name for event in events if event.subject == "node"] == ["m", "late"]
 
@@ -156,4 +156,4 @@ def test_latest_events_include_task_and_other_events() -> None:
 
 def test_a_journal_without_events_has_the_position_of_its_snapshot() -> None:
     kept = Journal(Version(7))
-    assert kept.newest == (7, 0) and kept.has_all_after(kept.newest)
+    assert kept.newest == (7, 0) and kept.has_all_events_after(kept.newest)

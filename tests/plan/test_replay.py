@@ -51,7 +51,7 @@ def replay_log(log: Log, *made: Planner[Any]) -> list[DecisionComparison]:
     store.restore(log[0][0], log[0][1])  # type: ignore[arg-type]
     replay = RaftLogReplay(store, made or [Scheduler(), *planners()], CountingIds("again"))
     found = [each for groups, index in log[1:] for each in replay.apply_entry(groups, index)]
-    return [*found, *replay.iter_unmatched()]
+    return [*found, *replay.iter_unmatched_decisions()]
 
 
 def run_deploy(world: World) -> None:
@@ -168,7 +168,7 @@ def test_task_created_only_in_the_replay_is_reported_after_the_grace_period() ->
         """Replay an entry that only advances the time."""
         touched = Update(evolve(world.service(), updated_at=Instant(world.now + after_s)))
         assert [*replay.apply_entry([(touched,)], Version(world.store.version + 1))] == []
-        return [*replay.iter_unmatched()]
+        return [*replay.iter_unmatched_decisions()]
 
     assert enter(0) == enter(UNMATCHED_DECISION_GRACE_S) == []
     (left,) = enter(UNMATCHED_DECISION_GRACE_S + 1)

@@ -25,18 +25,18 @@ METRICS = (ScaleMetric(MetricKind.COMMAND, 5, "queue"), ScaleMetric(MetricKind.C
 
 def test_only_watched_or_autoscaled_services_are_measured() -> None:
     known = UsageTracker()
-    assert known.select_measured([WEB, DB]) == ()
+    assert known.select_measured_services([WEB, DB]) == ()
     assert known.watch([WEB], 0.0) and known.version == 1
     assert not known.watch([WEB], 1.0), "it is measured already"
-    assert known.select_measured([WEB, DB]) == ((WEB, ()),)
-    known.set_autoscaled({DB: METRICS}, 2.0)
+    assert known.select_measured_services([WEB, DB]) == ((WEB, ()),)
+    known.set_autoscaled_services({DB: METRICS}, 2.0)
     assert known.version == 2
-    assert known.select_measured([WEB, DB]) == ((DB, METRICS), (WEB, ()))
+    assert known.select_measured_services([WEB, DB]) == ((DB, METRICS), (WEB, ()))
     assert not known.watch([DB], 3.0)
-    known.set_autoscaled({}, 4.0 + USAGE_WATCH_DURATION_S)
-    assert known.select_measured([WEB, DB]) == ()
+    known.set_autoscaled_services({}, 4.0 + USAGE_WATCH_DURATION_S)
+    assert known.select_measured_services([WEB, DB]) == ()
     assert known.watch([ALL_SERVICES], 50.0)
-    assert known.select_measured([WEB, DB]) == ((DB, ()), (WEB, ()))
+    assert known.select_measured_services([WEB, DB]) == ((DB, ()), (WEB, ()))
 
 
 def test_metric_without_a_new_sample_keeps_its_last_one() -> None:
@@ -65,10 +65,10 @@ def test_busiest_tasks_come_first_and_old_samples_expire() -> None:
     known.record_usage([TaskUsage(TaskId("old"), 1.0)], 1.0)
     assert [usage.task_id for usage in known.list_since(0.0)] == ["busy", "old", "idle"]
     assert [usage.task_id for usage in known.list_since(5.0)] == ["busy", "idle"]
-    known.set_autoscaled({WEB: METRICS}, 5.0 + USAGE_RETENTION_S)
+    known.set_autoscaled_services({WEB: METRICS}, 5.0 + USAGE_RETENTION_S)
     known.verdicts[WEB] = "enough"
     assert set(known.tasks) == {"idle", "busy"}
-    known.set_autoscaled({}, 5.0 + USAGE_RETENTION_S)
+    known.set_autoscaled_services({}, 5.0 + USAGE_RETENTION_S)
     assert known.verdicts == {}
     known.clear()
     assert known.list_since(0.0) == ()

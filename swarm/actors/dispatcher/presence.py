@@ -136,7 +136,7 @@ class NodePresence:
 
     def is_awaiting_reconnect(self, node_id: NodeId) -> bool:
         """Return True if the node has not found this leader yet and is still within its grace period."""
-        return self._liveness.is_finding_leader(node_id)
+        return self._liveness.is_awaiting_first_connection(node_id)
 
     def record_link_lost(self, node_id: NodeId) -> None:
         """Record that the connection carrying the node's session has closed."""

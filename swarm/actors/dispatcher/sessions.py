@@ -310,7 +310,7 @@ class AgentSessions:
 
     def _build_items(self, session: AgentSession, view: StoreView) -> list[SessionItem]:
         items: list[SessionItem] = []
-        measured = self._usages.select_measured(view.get_node_usage(session.node_id).active_by_service)
+        measured = self._usages.select_measured_services(view.get_node_usage(session.node_id).active_by_service)
         measures = tuple([UsageSamplingTarget(service_id, metrics) for service_id, metrics in measured])
         session.news = session.news or measures != session.measures
         session.measures = measures

@@ -353,7 +353,7 @@ class ImagesActor(OperatorApiActor):
         prunable, now = [], trio.current_time()
         for node in view.nodes():
             images = {image.digest: image for image in node.description.images}
-            free = [images[digest] for digest in self._deletions.find_deletable(view, node.id, images, now)]
+            free = [images[digest] for digest in self._deletions.find_deletable_images(view, node.id, images, now)]
             name = format_node_name(view, node.id)
             prunable += [api.PrunableImage(name, image.name, image.digest, image.size_bytes) for image in free]
         return tuple(prunable)

@@ -78,7 +78,7 @@ class Scaler(Actor):
             metrics = {
                 service.id: service.spec.autoscale.metrics for service in services if service.spec.autoscale is not None
             }
-            self._usages.set_autoscaled(metrics, self._clock.monotonic())
+            self._usages.set_autoscaled_services(metrics, self._clock.monotonic())
             self._histories = {id: history for id, history in self._histories.items() if id in metrics}
             for service in services:
                 try:

@@ -96,4 +96,4 @@ def _replay_entries(start: Store, entries: Sequence[Entry]) -> Iterator[Decision
             yield from replay.apply_entry(decode_transactions(entry.data[ENTRY_ID_BYTES:]), Version(entry.index))
         elif entry.kind is not EntryKind.MEMBERSHIP:
             replay.restart_planners()
-    yield from replay.iter_unmatched()
+    yield from replay.iter_unmatched_decisions()

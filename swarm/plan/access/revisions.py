@@ -52,7 +52,7 @@ def _does_update_affect_tasks(view: StoreView, spec: ServiceSpec, old_spec: Serv
         new.task != old.task
         or not set(new.ports) <= set(old.ports)
         or not _find_autoscale_probes(new) <= _find_autoscale_probes(old)
-        or (new.labels != old.labels and _may_read_labels(view, spec))
+        or (new.labels != old.labels and _may_expose_service_labels(view, spec))
     )
 
 
@@ -62,7 +62,7 @@ def _find_autoscale_probes(spec: ServiceSpec) -> set[tuple[MetricKind, str]]:
     return {(metric.measure, metric.source) for metric in metrics if metric.source}
 
 
-def _may_read_labels(view: StoreView, spec: ServiceSpec) -> bool:
+def _may_expose_service_labels(view: StoreView, spec: ServiceSpec) -> bool:
     """Return True if a template placeholder could pass the service's labels into its tasks."""
     files = (view.files.resolve_reference(use) for use in spec.task.files)
     # The repr contains every string of the runtime, including those of fields that gain placeholders later.

@@ -108,7 +108,7 @@ class ImageDeletionGrants:
         digest and node ID.
         """
 
-    def find_deletable(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
+    def find_deletable_images(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
         """Return the node's unused images that it could delete now, without granting the permission.
 
         The image of a current or previous revision is kept on every node, because the next task or a rollback may start
@@ -132,7 +132,7 @@ class ImageDeletionGrants:
 
     def allow(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
         """Permit the node to delete the deletable images among `unused` within `IMAGE_DELETION_GRANT_TTL_S`, and return them."""
-        digests = self.find_deletable(view, node_id, unused, now)
+        digests = self.find_deletable_images(view, node_id, unused, now)
         self._pending_deletions.update(
             dict.fromkeys([(digest, node_id) for digest in digests], now + IMAGE_DELETION_SETTLE_S)
         )

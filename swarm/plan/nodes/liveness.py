@@ -200,7 +200,7 @@ class LivenessTracker:
             self._set_deadline(node_id, max(watched.deadline, now + DAEMON_RESTART_GRACE_S))
         return NodeDisconnectedTransition(node_id)
 
-    def is_finding_leader(self, node_id: NodeId) -> bool:
+    def is_awaiting_first_connection(self, node_id: NodeId) -> bool:
         """Return True if a READY node has not connected to this leader yet, and its deadline for doing so has not passed."""
         watched = self._nodes.get(node_id)
         return watched is not None and watched.is_sought

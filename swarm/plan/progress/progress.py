@@ -140,7 +140,7 @@ def _are_dependencies_progressing(
     """Return True if every unmet dependency of the service exists and is making progress. A converged service is not
     making progress.
     """
-    for needed in DependencyChecker(view, now).list_unmet(spec):
+    for needed in DependencyChecker(view, now).list_unmet_dependencies(spec):
         other = view.get_service_by_name(needed.service)
         if other is None:
             return False

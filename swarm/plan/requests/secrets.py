@@ -111,7 +111,7 @@ def _revise_consumer(view: StoreView, service: Service, file: ClusterFile, autho
     """
 
     def update_use(reference: FileReference) -> FileReference:
-        same = not _refers_to(reference, file.kind, file.name) or _has_content(view, reference, file)
+        same = not _refers_to(reference, file.kind, file.name) or _refers_to_same_content(view, reference, file)
         return reference if same else evolve(reference, number=file.number)
 
     before = service.spec.task
@@ -272,7 +272,7 @@ def _is_updating(service: Service, states: Container[UpdateState]) -> bool:
     return service.update_status is not None and service.update_status.state in states
 
 
-def _has_content(view: StoreView, reference: FileReference, file: ClusterFile) -> bool:
+def _refers_to_same_content(view: StoreView, reference: FileReference, file: ClusterFile) -> bool:
     """Return True if the secret or config version that `reference` names has the same content as `file`."""
     used = view.files.resolve_reference(reference)
     return used is not None and (used.data, used.template, used.driver) == (file.data, file.template, file.driver)
@@ -301,7 +301,7 @@ def build_file_view(view: StoreView, kind: FileKind, name: str) -> FileView:
         FileConsumer(
             service.spec.name,
             use.number,
-            _has_content(view, use, newest),
+            _refers_to_same_content(view, use, newest),
             is_updating=_is_updating(service, (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)),
         )
         for service in _find_consumers(view, kind, name)

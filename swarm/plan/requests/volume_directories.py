@@ -41,7 +41,7 @@ from swarm.plan.volumes.directories import (
 )
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
-from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep
+from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep_directory
 from swarm.plan.volumes.readiness import find_volume_problem, format_promotion_advice
 
 
@@ -240,7 +240,7 @@ def _build_declared_primary(
     if current is not None and find_volume_problem(view, volume, only_on=current) is None:
         return evolve(current, is_extra=False)
     primary, mounted = VolumePrimary(node.id, format_node_name(view, node.id)), find_directory(volume, node.id)
-    if _has_only_old_data(view, volume, node):
+    if _has_only_stale_data(view, volume, node):
         text = f"node {primary.hostname} has only a replica or superseded data of volume {volume.name}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": format_promotion_advice(volume.name)})
     if node.description.version < VOLUME_GENERATIONS_VERSION or not do_managers_support_version(
@@ -259,7 +259,7 @@ def _build_declared_primary(
     )
 
 
-def _has_only_old_data(view: StoreView, volume: Volume, node: Node) -> bool:
+def _has_only_stale_data(view: StoreView, volume: Volume, node: Node) -> bool:
     """Return True if a task on this node would not start on the volume's current data.
 
     This is the case if the mounted directory holds stale data, or if it is empty while the node has a replica or old
@@ -289,7 +289,7 @@ def prune_directories(
     if request.directories:
         chosen = [_find_directory_by_id(view, volume, id) for id in dict.fromkeys(request.directories)]
         for directory in chosen:
-            if reason := find_reason_to_keep(volume, directory):
+            if reason := find_reason_to_keep_directory(volume, directory):
                 raise SwarmError(ErrorCode.PRECONDITION, f"directory {format_directory_id(view, directory)} {reason}")
     else:
         chosen = find_obsolete_directories(volume)

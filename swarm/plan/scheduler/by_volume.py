@@ -23,7 +23,7 @@ from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity, make_clai
 from swarm.plan.volumes.placement import (
     VolumeAffinity,
     compute_volume_affinity,
-    is_held_by_failed_move,
+    is_stopped_by_aborted_move,
     list_slot_volumes,
 )
 
@@ -43,7 +43,7 @@ def group_by_affinity(
     parts: dict[tuple[tuple[str, ...], frozenset[NodeId], str], list[Task]] = {}
     for task in tasks:
         names = tuple([volume.name for volume in list_slot_volumes(spec, service.id, task.slot)])
-        in_use = _find_nodes_in_use(view, service, task) if names else frozenset()
+        in_use = _find_nodes_used_by_slot(view, service, task) if names else frozenset()
         is_alone = get_network_owner(spec) or find_csi_mounts(spec) or view.volumes.get_sidecar_revisions(spec.name)
         parts.setdefault((names, in_use, task.id if is_alone else ""), []).append(task)
     for (_, in_use, _), part in parts.items():
@@ -73,7 +73,7 @@ def _intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity |
     return VolumeAffinity(nodes, text, second.elsewhere, remedy=second.remedy, allows_drained=first.allows_drained)
 
 
-def _find_nodes_in_use(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
+def _find_nodes_used_by_slot(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
     """Return the usable nodes that the task must avoid because another task of the same slot is there.
 
     On such a node, both tasks would write to the same volume. This happens, for example, when a lost node returns with
@@ -87,13 +87,13 @@ def _find_nodes_in_use(view: StoreView, service: Service, task: Task) -> frozens
         return frozenset()
     others: Iterable[Task] = view.slots_of_service(task.service_id).get(task.slot, ())
     if task.origin in (TaskOrigin.RESTART, TaskOrigin.LOSS) and _uses_start_first_order(service):
-        others = [other for other in others if not other.is_live or _has_same_template(view, other, task)]
+        others = [other for other in others if not other.is_live or _has_same_task_spec(view, other, task)]
     nodes = {other.node_id for other in others if other.is_on_node}
-    is_held = is_held_by_failed_move(view, service.spec, service.id, task.slot)
+    is_held = is_stopped_by_aborted_move(view, service.spec, service.id, task.slot)
     return frozenset([id for id in nodes if (node := view.node(id)) is not None and (is_held or is_ready(node))])
 
 
-def _has_same_template(view: StoreView, task: Task, other_task: Task) -> bool:
+def _has_same_task_spec(view: StoreView, task: Task, other_task: Task) -> bool:
     """Return whether both tasks have the same task spec. Their revisions may still differ, because scaling a service
     creates a new revision.
     """

@@ -128,11 +128,11 @@ def find_static_failure(requirements: NodeRequirements, node: Node) -> Filter | 
         return Filter.RUNTIME
     if (requirements.volume_drivers or requirements.log_driver) and list_missing_plugins(requirements, description):
         return Filter.PLUGINS
-    if not node.number and not has_addresses(requirements, node):
+    if not node.number and not has_required_addresses(requirements, node):
         return Filter.ADDRESSES
-    if requirements.number_max is not None and not has_networks(requirements, node):
+    if requirements.number_max is not None and not can_attach_networks(requirements, node):
         return Filter.NETWORKS
-    if requirements.is_published and not is_on_mesh(node):
+    if requirements.is_published and not is_node_on_mesh(node):
         return Filter.MESH
     if requirements.version > description.version:
         return Filter.VERSION
@@ -159,7 +159,7 @@ def list_missing_devices(requirements: NodeRequirements, description: NodeDescri
     return [path for path in requirements.devices if path not in description.devices]
 
 
-def has_addresses(requirements: NodeRequirements, node: Node) -> bool:
+def has_required_addresses(requirements: NodeRequirements, node: Node) -> bool:
     """Return True unless the node is still waiting for the node number that the task's networks or published ports require.
 
     Only nodes that could otherwise serve those networks or ports fail this check. Nodes are numbered shortly after the
@@ -172,7 +172,7 @@ def has_addresses(requirements: NodeRequirements, node: Node) -> bool:
     )
 
 
-def has_networks(requirements: NodeRequirements, node: Node) -> bool:
+def can_attach_networks(requirements: NodeRequirements, node: Node) -> bool:
     """Return True if the node can attach containers to all of the task's networks."""
     plugins = node.description.plugins
     return requirements.number_max is None or (
@@ -182,7 +182,7 @@ def has_networks(requirements: NodeRequirements, node: Node) -> bool:
     )
 
 
-def is_on_mesh(node: Node) -> bool:
+def is_node_on_mesh(node: Node) -> bool:
     """Return True if the node is on the routing mesh, so that other nodes can reach its tasks through published ports."""
     return has_mesh_address(node.number) and MESH_PLUGIN in node.description.plugins
 
@@ -229,9 +229,9 @@ def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replica
         Filter.PLATFORM: not need.platforms or any(_has_platform(p, description.platform) for p in need.platforms),
         Filter.RUNTIME: need.runtime in description.executors,
         Filter.PLUGINS: not list_missing_plugins(need, description),
-        Filter.ADDRESSES: has_addresses(need, node),
-        Filter.NETWORKS: has_networks(need, node) or not has_addresses(need, node),
-        Filter.MESH: not need.is_published or is_on_mesh(node) or not has_addresses(need, node),
+        Filter.ADDRESSES: has_required_addresses(need, node),
+        Filter.NETWORKS: can_attach_networks(need, node) or not has_required_addresses(need, node),
+        Filter.MESH: not need.is_published or is_node_on_mesh(node) or not has_required_addresses(need, node),
         Filter.VERSION: need.version <= description.version,
         Filter.VOLUMES: need.stay is None or node.id in need.stay.nodes,
         Filter.REFUSED: not list_refused_privileges(need, node),

@@ -33,7 +33,7 @@ from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.services.keys import SlotId, make_slot_key
-from swarm.plan.volumes.placement import is_held_by_failed_move
+from swarm.plan.volumes.placement import is_stopped_by_aborted_move
 
 DEFAULT_HEARTBEAT_S = 5.0
 DEFAULT_UPDATE_CONFIG = UpdateConfig()
@@ -197,7 +197,9 @@ class ServiceContext:
         if judged == _HEALTHY_OUTLOOK:
             return judged
         condition, lost_at = self._evaluate_node_for_spec(task.node_id, spec := self.spec_of(task))
-        if condition is NodeCondition.DRAINED and is_held_by_failed_move(self.view, spec, task.service_id, task.slot):
+        if condition is NodeCondition.DRAINED and is_stopped_by_aborted_move(
+            self.view, spec, task.service_id, task.slot
+        ):
             return NodeCondition.FINE, lost_at  # the next volume move will stop it
         return condition, lost_at
 

@@ -24,7 +24,7 @@ from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
 from swarm.plan.services.slots import Slot, build_slot, find_finished_task, load_slot, make_stop_change
 from swarm.plan.services.successor import make_task_creation_change
-from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_step_start
+from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_update_task_start
 from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
@@ -69,7 +69,7 @@ class GlobalPlanner(Orchestrator):
                 slot = _reconcile_node(ctx, build_slot(ctx.service.id, NODE_KEY_PREFIX + node_id, tasks))
                 if slot is None:
                     continue
-                rollout.ran_at_max = max(rollout.ran_at_max, get_latest_step_start(ctx, slot.tasks))
+                rollout.ran_at_max = max(rollout.ran_at_max, get_latest_update_task_start(ctx, slot.tasks))
                 need = classify_slot(ctx, slot.tasks)
                 if need is SlotNeed.UPDATE_LATER:
                     rollout.waiting.append(slot.id)

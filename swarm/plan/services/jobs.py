@@ -35,7 +35,12 @@ from swarm.plan.services.eligible import NodeEligibility, affects_eligibility, e
 from swarm.plan.services.keys import NODE_KEY_PREFIX, SERVICE_ITSELF_SLOT, SlotId, list_slot_tasks
 from swarm.plan.services.moves import handle_unmovable_task, is_move_forbidden, move_task
 from swarm.plan.services.orchestrator import Orchestrator
-from swarm.plan.services.repair import defer_until_delay_expires, restart_task, select_task_to_keep, stop_other_tasks
+from swarm.plan.services.repair import (
+    defer_replacement_for_restart_delay,
+    restart_task,
+    select_task_to_keep,
+    stop_other_tasks,
+)
 from swarm.plan.services.slots import Slot, build_slot, make_stop_change
 from swarm.plan.services.successor import SlotRepair, make_task_creation_change, promote_task, schedule_loss_wakeup
 from swarm.plan.services.work import ServiceWork
@@ -123,7 +128,7 @@ def _plan_replicated_job(work: ServiceWork, mode: ReplicatedJob) -> Slices[None]
     while True:
         ctx, draft = work.ctx, work.draft
         changed = sorted(
-            {0 if slot_id.startswith(NODE_KEY_PREFIX) else int(slot_id) for slot_id in work.drain_changed()}
+            {0 if slot_id.startswith(NODE_KEY_PREFIX) else int(slot_id) for slot_id in work.drain_changed_slots()}
         )
         # A changed slot that the initial scan has not reached yet is left to that scan.
         revisit = deque(number for number in changed if not unseen or number < unseen[0])
@@ -196,7 +201,7 @@ def _plan_global_job(work: ServiceWork) -> Slices[None]:
     """Plan a global job on the nodes that changed, or on all nodes if the service itself changed. No state is kept
     between calls.
     """
-    ctx, changed = work.ctx, work.take_changed()
+    ctx, changed = work.ctx, work.pop_changed_slots()
     slots: dict[SlotId, Collection[Task]] = {}
     if SERVICE_ITSELF_SLOT in changed:
         slots = {NODE_KEY_PREFIX + node_id: tasks for node_id, tasks in ctx.group_tasks_by_node().items()}
@@ -233,7 +238,7 @@ def _plan_scheduled_runs(work: ServiceWork) -> Slices[None]:
 
     A job has no active run between two scheduled runs, and can have several if runs may overlap.
     """
-    work.take_changed()
+    work.pop_changed_slots()
     service, draft = work.ctx.service, work.draft
     over = make_task_reason(ReasonCode.JOB, "the job run has ended")
     for task in work.ctx.view.tasks_of_service(service.id):
@@ -284,7 +289,7 @@ def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
         *others, newest = over
         for task in others:
             work.stop(task, ReasonCode.SURPLUS, "a newer task in the same slot has terminated")
-        if not defer_until_delay_expires(ctx, slot, newest) and not restart_task(ctx, slot, newest, work):
+        if not defer_replacement_for_restart_delay(ctx, slot, newest) and not restart_task(ctx, slot, newest, work):
             progress = SlotProgress.FAILED
     ctx.draft.add_slot_changes(*work.changes)
     return progress

@@ -111,7 +111,7 @@ def replace_terminated_tasks(
             repair.stop(
                 task, ReasonCode.SURPLUS, f"{describe_termination(task)}; another task is active in the same slot"
             )
-        elif defer_until_delay_expires(ctx, slot, task):
+        elif defer_replacement_for_restart_delay(ctx, slot, task):
             replaced = True
             continue
         else:
@@ -120,7 +120,7 @@ def replace_terminated_tasks(
     return replaced
 
 
-def defer_until_delay_expires(ctx: ServiceContext, slot: Slot, ended_task: Task) -> bool:
+def defer_replacement_for_restart_delay(ctx: ServiceContext, slot: Slot, ended_task: Task) -> bool:
     """Postpone replacing a task that failed before its restart delay expired.
 
     Return True if the replacement was postponed. In that case a wakeup is scheduled for the end of the delay.
@@ -178,7 +178,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     stale = [task for task in usable_tasks if task not in fresh]
     best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
-    if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_step(ctx, best)):
+    if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_update_task(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"
         for task in stale:
@@ -241,7 +241,7 @@ def _was_stopped_without_failure(task: Task) -> bool:
     return not task.is_live and (task.status.state not in FAILURE_STATES or task.has_reason(ReasonCode.CONSTRAINT))
 
 
-def _is_stop_first_step(ctx: ServiceContext, step: Task) -> bool:
+def _is_stop_first_update_task(ctx: ServiceContext, step: Task) -> bool:
     """Return True if `step` is an update's new task and the old task must stop before it starts."""
     return step.origin is TaskOrigin.UPDATE and ctx.update_config.order is UpdateOrder.STOP_FIRST
 

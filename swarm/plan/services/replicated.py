@@ -36,7 +36,7 @@ from swarm.plan.services.slots import (
     make_stop_change,
 )
 from swarm.plan.services.successor import make_task_creation_change
-from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_step_start
+from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_update_task_start
 from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
@@ -161,7 +161,7 @@ class SlotScan:
             need = SlotNeed.VACANT
         self.needs[need][slot_id] = None
         if ctx.is_updating:
-            self.ran_at_max = max(self.ran_at_max, get_latest_step_start(ctx, tasks))
+            self.ran_at_max = max(self.ran_at_max, get_latest_update_task_start(ctx, tasks))
         if self.is_shrinking and need is not SlotNeed.VACANT:
             self.candidates[slot_id] = build_removal_candidate(ctx, int(slot_id), tasks)
 
@@ -184,7 +184,7 @@ def scan_slots(work: ServiceWork, desired_replicas: int) -> Slices[SlotScan]:
         numbers = list(work.ctx.view.slots_of_service(work.ctx.service.id))
         scan = SlotScan(is_shrinking=len(numbers) > desired_replicas)
         work.changed.clear()
-        for slot_id in chain(map(str, numbers), map(scan.forget, work.drain_changed())):
+        for slot_id in chain(map(str, numbers), map(scan.forget, work.drain_changed_slots())):
             if work.draft.slots_left <= 0:
                 yield
             work.draft.slots_left -= 1

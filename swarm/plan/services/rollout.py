@@ -24,7 +24,7 @@ from swarm.plan.services.update import (
     UpdateStep,
     classify_slot,
     counts_toward_parallelism,
-    get_latest_step_start,
+    get_latest_update_task_start,
     is_slot_dirty,
     is_unplaced_slot,
     plan_update,
@@ -36,7 +36,7 @@ from swarm.plan.slices import Slices
 
 def repair_single_slot(ctx: ServiceContext, slot: Slot) -> bool:
     """Repair a slot outside of an update. Return False if the whole service must be scanned instead."""
-    renewal = _replace_unscheduled_outdated(ctx, slot)
+    renewal = _replace_outdated_pending_task(ctx, slot)
     if renewal is None and (not is_slot_serving(ctx, slot) or _needs_update(ctx, slot)):
         return False
     ctx.draft.add(*(renewal or compute_repair(ctx, slot)).changes)
@@ -57,7 +57,7 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
             if is_full_scan:  # requeue individually, since repeated full scans would take quadratic time
                 draft.again.update((remaining.key, None) for remaining in slots[position:])
             break
-        slot_repair = _replace_unscheduled_outdated(ctx, slot) or compute_repair(ctx, slot)
+        slot_repair = _replace_outdated_pending_task(ctx, slot) or compute_repair(ctx, slot)
         if slot_repair.changes:
             draft.changes_left -= 1
             touched.add(slot.key)
@@ -94,7 +94,7 @@ def follow_rollout(work: ServiceWork, rollout: Rollout) -> Slices[None]:
     is_done = False
     while not is_done:
         yield from work.wait_for_changes()
-        ctx, changed = work.ctx, work.take_changed()
+        ctx, changed = work.ctx, work.pop_changed_slots()
         examined = changed.union(rollout.open if SERVICE_ITSELF_SLOT in changed else rollout.later) - {
             SERVICE_ITSELF_SLOT
         }
@@ -105,7 +105,7 @@ def follow_rollout(work: ServiceWork, rollout: Rollout) -> Slices[None]:
                 continue
             if not is_slot_serving(ctx, slot):
                 return
-            rollout.ran_at_max = max(rollout.ran_at_max, get_latest_step_start(ctx, slot.tasks))
+            rollout.ran_at_max = max(rollout.ran_at_max, get_latest_update_task_start(ctx, slot.tasks))
             need = classify_slot(ctx, slot.tasks)
             if need is SlotNeed.EXAMINE or (need is SlotNeed.UPDATE_LATER and slot_id in rollout.open):
                 slots.append(slot)
@@ -138,7 +138,7 @@ def _start_update_steps(ctx: ServiceContext, rollout: Rollout, step: UpdateStep,
     return begun
 
 
-def _replace_unscheduled_outdated(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
+def _replace_outdated_pending_task(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
     """Replace an outdated task that is still waiting for a node, so that it does not compete for capacity with the
     tasks that the update creates.
     """

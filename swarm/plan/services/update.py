@@ -80,7 +80,7 @@ class UpdateStep:
     changes: Transaction = ()
 
 
-def is_step_starting(task: Task) -> bool:
+def is_update_task_starting(task: Task) -> bool:
     """Return True if the task was created by an update and is not running yet."""
     return task.status.state < TaskState.RUNNING and task.origin is TaskOrigin.UPDATE and task.is_live
 
@@ -92,13 +92,13 @@ def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
     """
     if task.origin is not TaskOrigin.UPDATE:
         return False
-    if is_step_starting(task):
+    if is_update_task_starting(task):
         return True
     delay_s = ctx.update_config.delay_s
     return ctx.correct_for_skew(get_end_time(task), delay_s) + delay_s > ctx.now and ctx.is_clean(task)
 
 
-def get_latest_step_start(ctx: ServiceContext, tasks: Iterable[Task]) -> Instant:
+def get_latest_update_task_start(ctx: ServiceContext, tasks: Iterable[Task]) -> Instant:
     """Return the latest start time among the running tasks in `tasks` that were created by an update, or `NEVER` if
     there is no such task.
     """
@@ -154,7 +154,7 @@ def plan_update(
     pending: list[Slot] = []
     busy, ran_at_max = len(rollout.busy), rollout.ran_at_max
     for slot in slots:
-        latest = _find_step_task(ctx, slot)
+        latest = _find_update_task(ctx, slot)
         if latest is not None and latest.is_live and latest.status.state < TaskState.RUNNING:
             busy += 1
             continue
@@ -163,7 +163,7 @@ def plan_update(
             if under_way and delayed_until > ctx.now:
                 busy += 1
                 ctx.draft.wake_at(slot.key, delayed_until)
-            ran_at_max = max(ran_at_max, get_latest_step_start(ctx, (latest,)))
+            ran_at_max = max(ran_at_max, get_latest_update_task_start(ctx, (latest,)))
         if slot.key not in changed_slot_keys and is_slot_dirty(ctx, slot) and not is_update_attempted(ctx, slot.tasks):
             pending.append(slot)
     dirty = len(pending) + len(rollout.waiting)
@@ -172,7 +172,7 @@ def plan_update(
     after = status if under_way else _make_started_status(ctx, dirty)
     if after.total == 0 and dirty:
         after = evolve(after, total=dirty)
-    failures = _find_failed_steps(ctx, ended_tasks, config) if under_way else []
+    failures = _find_failed_update_tasks(ctx, ended_tasks, config) if under_way else []
     if failures:
         after = evolve(after, failed=after.failed + len(failures))
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
@@ -224,7 +224,7 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
 
 
 # --- update progress -----------------------------------------------------------------------------------------------
-def _find_step_task(ctx: ServiceContext, slot: Slot) -> Task | None:
+def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
     """Return the slot's newest task that was created by an update and still matches the spec."""
     for task in reversed(slot.tasks):
         if task.origin is TaskOrigin.UPDATE and ctx.is_clean(task):
@@ -232,7 +232,7 @@ def _find_step_task(ctx: ServiceContext, slot: Slot) -> Task | None:
     return None
 
 
-def _find_failed_steps(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
+def _find_failed_update_tasks(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
     """Return the tasks in `ended_tasks` that were created by the update and terminated within `monitor_s` of starting.
 
     Each termination is handled only once, so no failure is counted twice.
@@ -334,7 +334,7 @@ def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
     if ctx.is_clean(task):
         # A step left over from an earlier update, on a node that was unreachable, counts toward the next update from
         # the start.
-        busy = is_step_starting(task) or (
+        busy = is_update_task_starting(task) or (
             ctx.is_updating and any(counts_toward_parallelism(ctx, step) for step in tasks)
         )
         return SlotNeed.EXAMINE if busy else SlotNeed.NOTHING

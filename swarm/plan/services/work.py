@@ -43,13 +43,13 @@ class ServiceWork:
     """
     slices: Slices[None] = field(init=False)
 
-    def take_changed(self) -> set[SlotId]:
+    def pop_changed_slots(self) -> set[SlotId]:
         """Return the changed slots and mark them as handled."""
         changed = set(self.changed)
         self.changed.clear()
         return changed
 
-    def drain_changed(self) -> Iterator[SlotId]:
+    def drain_changed_slots(self) -> Iterator[SlotId]:
         """Remove and yield the changed slots one at a time, including any that change in the meantime."""
         while self.changed:
             slot_id, _ = self.changed.popitem()

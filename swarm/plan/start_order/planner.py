@@ -140,7 +140,7 @@ class StartOrderPlanner:
                 continue
             with working_on(key):
                 memory.declared.replace(key, service.spec.after)
-                if group := _follow_dependency_update(view, service, now):
+                if group := _propagate_dependency_update(view, service, now):
                     groups.append(group)
                 conditions = DependencyChecker(
                     view, now, memory.led_since if self._is_new_leader else NEVER, jobs=memory.jobs
@@ -195,7 +195,7 @@ def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Ad
     return None if blocker.waits_for else Advance(task.id, waits_for="")
 
 
-def _follow_dependency_update(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
+def _propagate_dependency_update(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
     """Return the changes that force an update of a service because one of its dependencies was updated.
 
     This applies only to dependencies with `is_followed` set, and only if the dependency's update finished after the

@@ -74,7 +74,7 @@ class DependencyChecker:
             texts[UNMET_DEPENDENCIES_LISTED_MAX:] = ["and more"]
         return StartBlocker("; ".join(texts), failure) if blockers else NO_START_BLOCKER
 
-    def list_unmet(self, spec: ServiceSpec) -> list[Dependency]:
+    def list_unmet_dependencies(self, spec: ServiceSpec) -> list[Dependency]:
         """Return the service's direct dependencies that are not met."""
         unmet = self._find_unmet_dependencies(spec)
         return [needed for needed in spec.after if needed in unmet]

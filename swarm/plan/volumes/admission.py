@@ -30,9 +30,9 @@ from swarm.plan.volumes.directories import (
     find_directory,
     has_reported_directories,
     is_generation_superseded,
-    is_unmanaged,
+    is_unmanaged_volume,
 )
-from swarm.plan.volumes.placement import describe_transition, find_usable_primaries, may_add_primary
+from swarm.plan.volumes.placement import describe_move_or_failover, find_usable_primaries, may_add_primary
 from swarm.plan.volumes.readiness import check_restore_verification, find_unreported_nodes, find_volume_problem
 from swarm.plan.volumes.reconcile import create_unlisted_volume, reconcile_volume, replace_directories
 
@@ -97,9 +97,9 @@ def admit_task(
 
 
 def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: bool) -> str:
-    if transition := describe_transition(view, volume):
+    if transition := describe_move_or_failover(view, volume):
         return transition
-    if not volume.homes or (not is_owned and is_unmanaged(volume)):
+    if not volume.homes or (not is_owned and is_unmanaged_volume(volume)):
         return _check_first_use(view, volume, node, is_owned=is_owned)
     usable = find_usable_primaries(view, volume)
     primary = next((primary for primary in usable if primary.node_id == node.id), None)

@@ -102,7 +102,7 @@ def find_snapshot(volume: Volume, node_id: NodeId, snapshot: str) -> VolumeDirec
     )
 
 
-def is_unmanaged(volume: Volume) -> bool:
+def is_unmanaged_volume(volume: Volume) -> bool:
     """Return True if a marker file cannot be written to any of the volume's primary directories.
 
     An example is a network share that a user has created on each node. External mounts ignore such a volume's

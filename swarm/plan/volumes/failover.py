@@ -32,7 +32,7 @@ from swarm.plan.volumes.directories import find_data_node, find_snapshot, writes
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
-from swarm.plan.volumes.targets import can_transfer_now
+from swarm.plan.volumes.targets import can_transfer_volumes_now
 
 LOSS_HISTORY_MAX = 5
 """The maximum number of past losses of a primary node that are recorded for a volume."""
@@ -52,7 +52,7 @@ def plan_failover(view: StoreView, group: Sequence[Volume], now: Instant, ids: I
     recovery = next((volume.copies.recovery for volume in group if volume.copies.recovery is not None), None)
     if recovery is not None:
         # A failover in progress is canceled if the primary node has returned or the target has become unusable.
-        if is_lost and can_transfer_now(view.node(recovery.node_id)):
+        if is_lost and can_transfer_volumes_now(view.node(recovery.node_id)):
             return ()
         return tuple([Update(evolve(volume, copies=evolve(volume.copies, recovery=None))) for volume in group])
     if not is_lost or not all(
@@ -124,7 +124,7 @@ def find_failover_replica(view: StoreView, group: Sequence[Volume]) -> VolumeRep
     usable = [
         copy
         for copy in find_common_replicas(group)
-        if copy.node_id not in waits and can_transfer_now(view.node(copy.node_id))
+        if copy.node_id not in waits and can_transfer_volumes_now(view.node(copy.node_id))
     ]
     return max(usable, key=lambda copy: copy.at, default=None)
 
@@ -241,7 +241,7 @@ def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instan
     group = find_volume_group(view, volume)
     copy = next((copy for copy in find_common_replicas(group) if copy.node_id == target.id), None)
     has_left = all(len(member.homes) == 1 and find_data_node(view, member.homes[0]) is None for member in group)
-    if copy is None or not has_left or not can_transfer_now(target):
+    if copy is None or not has_left or not can_transfer_volumes_now(target):
         return ()
     return _start_failover(view, group, copy, now, ids)
 

@@ -27,12 +27,12 @@ def assume_node_reports(view: StoreView, now: Instant) -> list[Transaction]:
         recovery = volume.copies.recovery
         if recovery is not None and _is_ready(view, recovery.node_id):
             failovers[recovery.moment, recovery.node_id] = None
-        elif (after := _assume_move(view, _assume_promotions(view, volume), now)) != volume:
+        elif (after := _simulate_move_progress(view, _simulate_promotions(view, volume), now)) != volume:
             groups.append((Update(after),))
     return groups + [apply_failover_report(view, snapshot, node_id, now) for snapshot, node_id in failovers]
 
 
-def _assume_promotions(view: StoreView, volume: Volume) -> Volume:
+def _simulate_promotions(view: StoreView, volume: Volume) -> Volume:
     for primary in volume.homes:
         is_due = primary.promotion is not None and not primary.promotion.error
         if is_due and _is_ready(view, primary.node_id) and has_reported_directories(view.node(primary.node_id)):
@@ -45,7 +45,7 @@ def _assume_promotions(view: StoreView, volume: Volume) -> Volume:
     return volume
 
 
-def _assume_move(view: StoreView, volume: Volume, now: Instant) -> Volume:
+def _simulate_move_progress(view: StoreView, volume: Volume, now: Instant) -> Volume:
     move = volume.move
     if move is None or not (_is_ready(view, move.source) and _is_ready(view, move.target)):
         return volume

@@ -32,7 +32,7 @@ from swarm.plan.volumes.colocation import find_consumer_services, find_volume_gr
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import find_directory, writes_markers
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
-from swarm.plan.volumes.targets import MoveTargets, can_transfer_now
+from swarm.plan.volumes.targets import MoveTargets, can_transfer_volumes_now
 
 FINAL_COPY_TIMEOUT_MIN_S = 90.0
 FINAL_COPY_TIMEOUT_MAX_S = 900.0
@@ -95,7 +95,7 @@ def check_move_source(view: StoreView, volume: Volume) -> str:
         return f"volume {volume.name} is on {name}, which {'left the cluster' if source is None else 'is down'}"
     return (
         ""
-        if can_transfer_now(source)
+        if can_transfer_volumes_now(source)
         else f"node {name} cannot move volumes: the node is down, runs an older release, or has no Docker Engine"
     )
 
@@ -120,7 +120,7 @@ def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPla
     # The cases below apply to the whole group, so it advances only as fast as its slowest volume.
     if all(_is_move_data_complete(view, member) for member in group) and not _find_lost_node(view, moves[0]):
         return MoveStepPlan(tuple([Update(_complete_move(view, member)) for member in group]))
-    if error := _find_reason_to_abort(view, group, now):
+    if error := _find_move_abort_reason(view, group, now):
         return MoveStepPlan(tuple([Update(_abort_move(member, error, now)) for member in group]))
     if any(move.step is VolumeMovePhase.COPYING for move in moves):
         is_unreported = any(map(_has_no_directory, group))
@@ -187,7 +187,7 @@ def _find_lost_node(view: StoreView, move: VolumeMove) -> NodeId | None:
     return next((id for id in (move.source, move.target) if is_node_lost(view.node(id))), None)
 
 
-def _find_reason_to_abort(view: StoreView, group: Iterable[Volume], now: Instant) -> str:
+def _find_move_abort_reason(view: StoreView, group: Iterable[Volume], now: Instant) -> str:
     for volume in group:
         move = volume.move
         assert move is not None, "every volume in the group must have a move"

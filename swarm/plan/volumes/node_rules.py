@@ -119,7 +119,7 @@ class DisplacedDataAction(Enum):
     REFUSE = auto()
 
 
-def decide_displacement(
+def choose_displaced_data_action(
     old_marker: StoredMarker | None, new_marker: VolumeMarker, *, is_empty: bool
 ) -> DisplacedDataAction:
     """Decide what to do with the existing data at a volume's mounted path when new data replaces it.
@@ -129,7 +129,9 @@ def decide_displacement(
     if old_marker is not None and old_marker.marker.role is DirectoryRole.PRIMARY:
         assert old_marker.marker.generation is not None, "a primary directory must have a generation"
         # Data without a generation cannot prove that it is the newer of the two.
-        if new_marker.generation is None or is_same_or_newer(old_marker.marker.generation, new_marker.generation.token):
+        if new_marker.generation is None or is_same_or_newer_generation(
+            old_marker.marker.generation, new_marker.generation.token
+        ):
             return DisplacedDataAction.REFUSE
         return DisplacedDataAction.DELETE if is_empty else DisplacedDataAction.SET_ASIDE
     if is_empty:
@@ -139,7 +141,7 @@ def decide_displacement(
     return DisplacedDataAction.DELETE_IF_UNCHANGED
 
 
-def is_same_or_newer(generation: Generation | None, token: str) -> bool:
+def is_same_or_newer_generation(generation: Generation | None, token: str) -> bool:
     """Return whether `generation` is the generation identified by `token`, or has superseded that generation."""
     return generation is not None and (generation.token == token or token in generation.ancestors)
 

@@ -33,7 +33,7 @@ from swarm.plan.volumes.consumers import (
     is_per_slot_source,
     is_task_active,
 )
-from swarm.plan.volumes.directories import find_data_node, find_directory, is_unmanaged
+from swarm.plan.volumes.directories import find_data_node, find_directory, is_unmanaged_volume
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
 
 DataNodes: TypeAlias = "dict[NodeId, str]"
@@ -56,7 +56,7 @@ class VolumeAffinity:
     remedy: str = ""
     """The action that the operator should take, or an empty string if the operator only has to wait."""
     allows_drained: bool = False
-    """Whether the task may start on one of `nodes` although it is drained. See `is_held_by_failed_move`."""
+    """Whether the task may start on one of `nodes` although it is drained. See `is_stopped_by_aborted_move`."""
 
 
 @frozen
@@ -104,7 +104,7 @@ def compute_volume_affinity(
         "; ".join(affinity.text for affinity in affinities),
         names=tuple([name for affinity in affinities for name in affinity.names]),
         remedy=next((affinity.remedy for affinity in affinities if affinity.remedy), ""),
-        allows_drained=is_held_by_failed_move(view, spec, service.id, slot),
+        allows_drained=is_stopped_by_aborted_move(view, spec, service.id, slot),
     )
 
 
@@ -113,9 +113,9 @@ def _compute_single_volume_affinity(
 ) -> VolumeAffinity | None:
     stored = view.volumes.get_by_name(volume.name)
     if stored is not None:
-        if volume.is_external and is_unmanaged(stored):
+        if volume.is_external and is_unmanaged_volume(stored):
             return None
-        if transition := describe_transition(view, stored):
+        if transition := describe_move_or_failover(view, stored):
             return VolumeAffinity(frozenset(), transition)
         if problem := find_blocking_problem(view, stored):
             return VolumeAffinity(frozenset(), problem.text, remedy=problem.remedy)
@@ -135,7 +135,7 @@ def _compute_single_volume_affinity(
     )
 
 
-def is_held_by_failed_move(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> bool:
+def is_stopped_by_aborted_move(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> bool:
     """Return True if a volume move stopped the task in this slot and was then aborted.
 
     The slot's task must restart on the node that has its data, even if that node is drained. The drain retries the move
@@ -162,7 +162,7 @@ def find_blocking_problem(view: StoreView, volume: Volume) -> VolumeProblem | No
     return problems[0] if problems and all(problems) else None
 
 
-def describe_transition(view: StoreView, volume: Volume) -> str:
+def describe_move_or_failover(view: StoreView, volume: Volume) -> str:
     """Describe the operation that currently keeps the volume's tasks from starting: either the final copy pass of a
     volume move, or a failover. Return an empty string if neither is in progress.
     """

@@ -36,10 +36,10 @@ def find_obsolete_directories(volume: Volume) -> list[VolumeDirectory]:
         for directory in volume.directories
         if classify_directory(volume, directory) is DirectoryRelation.INCLUDED
     ]
-    return [directory for directory in included if not find_reason_to_keep(volume, directory)]
+    return [directory for directory in included if not find_reason_to_keep_directory(volume, directory)]
 
 
-def find_reason_to_keep(volume: Volume, directory: VolumeDirectory) -> str:
+def find_reason_to_keep_directory(volume: Volume, directory: VolumeDirectory) -> str:
     """Return why a directory must not be deleted even if the operator names it; empty if it may be."""
     if directory.is_mounted_path and directory.node_id in volume.nodes:
         return "is the primary directory"

@@ -109,7 +109,7 @@ def reconcile_volume(view: StoreView, volume: Volume, now: Instant, ids: IdGener
         return volume
     volume = _reconcile_primaries(view, volume, ids)
     if volume.verification is not None and volume.homes:
-        volume = _continue_verification(view, volume, ids)
+        volume = _advance_restore_verification(view, volume, ids)
     volume = _confirm_replicas(view, volume)
     volume = _track_lost_data(view, volume, now)
     pending = [
@@ -188,7 +188,7 @@ def _reconcile_primaries(view: StoreView, volume: Volume, ids: IdGenerator) -> V
 def _adopt_primary(view: StoreView, volume: Volume, primary: VolumePrimary, ids: IdGenerator) -> VolumePrimary:
     """Assign a generation to a primary that was recorded without one."""
     if view.node(primary.node_id) is None and not primary.is_given_up:
-        primary = _match_unmarked_by_hostname(view, volume, primary)
+        primary = _match_unmarked_primary_by_hostname(view, volume, primary)
     directory = find_directory(volume, primary.node_id)
     if directory is None or volume.move is not None or volume.copies.recovery is not None:
         return primary
@@ -203,7 +203,7 @@ def _adopt_primary(view: StoreView, volume: Volume, primary: VolumePrimary, ids:
     return evolve(primary, generation=start_generation(ids.new()), promotion=VolumePromotion(PromotionSource.UNMARKED))
 
 
-def _match_unmarked_by_hostname(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumePrimary:
+def _match_unmarked_primary_by_hostname(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumePrimary:
     """Assign the primary to a host that has rejoined the cluster, in the case where its data was never reported with a
     marker. The host is matched by hostname, and only if it has data for the volume.
     """
@@ -273,7 +273,9 @@ def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> 
     if primary.generation is None or view.node(primary.node_id) is not None:
         return primary
     for directory in volume.directories:
-        if directory.is_mounted_path and _has_data_of(directory, primary.generation, primary.promotion):
+        if directory.is_mounted_path and _is_current_or_pending_primary(
+            directory, primary.generation, primary.promotion
+        ):
             promotion = None if is_primary_of(directory, primary.generation) else primary.promotion
             node = directory.node_id
             return evolve(
@@ -282,7 +284,9 @@ def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> 
     return primary
 
 
-def _has_data_of(directory: VolumeDirectory, generation: Generation, promotion: VolumePromotion | None) -> bool:
+def _is_current_or_pending_primary(
+    directory: VolumeDirectory, generation: Generation, promotion: VolumePromotion | None
+) -> bool:
     """Return True if this mounted directory is the primary directory of `generation`, or will be once the pending
     promotion completes.
     """
@@ -295,7 +299,7 @@ def _has_data_of(directory: VolumeDirectory, generation: Generation, promotion: 
     return directory.token == promotion.token
 
 
-def _continue_verification(view: StoreView, volume: Volume, ids: IdGenerator) -> Volume:
+def _advance_restore_verification(view: StoreView, volume: Volume, ids: IdGenerator) -> Volume:
     """Advance the verification of a restored volume. Remove the nodes that have reported from the list of awaited
     nodes, and start a new generation once all nodes have reported.
     """

@@ -27,7 +27,7 @@ from swarm.model.volumes.replicas import (
 )
 from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
-from swarm.plan.volumes.targets import can_transfer_now, choose_replica_target
+from swarm.plan.volumes.targets import can_transfer_volumes_now, choose_replica_target
 
 REPLICA_NODE_GRACE_S = 600.0
 """Seconds to wait for an unavailable node that holds a replica. After that, a full replica is sent to another node instead.
@@ -71,7 +71,7 @@ def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: s
     if failures and now < (retry_at := Instant(max(failure.at for failure in failures) + rule.every_s)):
         return ReplicationStep(at=retry_at, trouble=failures[0].error)
     replicas = [copy for copy in find_common_replicas(group) if copy.node_id != source]
-    usable = [copy for copy in replicas if can_transfer_now(view.node(copy.node_id))]
+    usable = [copy for copy in replicas if can_transfer_volumes_now(view.node(copy.node_id))]
     # Replicas on unavailable nodes still count during a grace period, to avoid a full transfer after a short outage.
     grace_until = {
         copy.node_id: Instant(copy.at + rule.every_s + REPLICA_NODE_GRACE_S) for copy in replicas if copy not in usable
@@ -176,7 +176,7 @@ def _find_replication_obstacle(view: StoreView, group: Sequence[Volume]) -> str:
     if not source:
         where = ", ".join(f"{volume.name} on {volume.homes[0].hostname}" for volume in group)
         return f"volumes that are used together are on different nodes: {where}"
-    if not can_transfer_now(view.node(source)):
+    if not can_transfer_volumes_now(view.node(source)):
         return f"node {group[0].homes[0].hostname} cannot give it: it is down, older, or has no Docker Engine"
     return ""
 
@@ -185,7 +185,7 @@ def _can_round_continue(view: StoreView, round: ReplicationRound | None, source:
     """Return whether a round can still succeed. A volume that has just joined its group has no round, and is included
     in the next one.
     """
-    return round is None or (round.source == source and can_transfer_now(view.node(round.target)))
+    return round is None or (round.source == source and can_transfer_volumes_now(view.node(round.target)))
 
 
 def find_common_replicas(group: Sequence[Volume]) -> list[VolumeReplica]:

@@ -19,7 +19,7 @@ from swarm.model.volumes.markers import PromotionSource
 from swarm.plan.volumes.directories import writes_markers
 
 
-def require_verification(view: StoreView) -> Transaction:
+def mark_restored_volumes_unverified(view: StoreView) -> Transaction:
     """Return the changes that make the volumes in a restored backup wait for confirmation from their nodes. Call this
     before the managers listed in the backup are removed.
     """

@@ -24,7 +24,7 @@ def supports_volume_transfer(node: Node) -> bool:
     return node.description.version >= VOLUME_AFFINITY_VERSION and "docker" in node.description.executors
 
 
-def can_transfer_now(node: Node | None) -> bool:
+def can_transfer_volumes_now(node: Node | None) -> bool:
     """Return whether the node can send or receive volume data now."""
     return node is not None and node.status.state is NodeState.READY and supports_volume_transfer(node)
 
@@ -37,7 +37,7 @@ class MoveTargets:
         self._capacities = {
             node.id: NodeCapacity(order, node, view.get_node_usage(node.id))
             for order, node in enumerate(view.nodes())
-            if can_transfer_now(node)
+            if can_transfer_volumes_now(node)
         }
         self._arriving: dict[TaskId, tuple[NodeId, ServiceId]] = {}
         for volume in view.volumes.all():
@@ -105,7 +105,11 @@ def choose_replica_target(view: StoreView, group: Sequence[Volume], excluded_nod
     demands = [(service.id, build_placement_demand(service.spec, view.networks)) for service in services]
     ranks: dict[NodeId, tuple[int, int]] = {}
     for order, node in enumerate(view.nodes()):
-        if node.id in excluded_node_ids or not can_transfer_now(node) or node.spec.availability is Availability.DRAIN:
+        if (
+            node.id in excluded_node_ids
+            or not can_transfer_volumes_now(node)
+            or node.spec.availability is Availability.DRAIN
+        ):
             continue
         usage = view.get_node_usage(node.id)
         capacity = NodeCapacity(order, node, usage)

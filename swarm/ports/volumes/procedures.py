@@ -420,7 +420,9 @@ def promote(
     committed to the store.
     """
     directories = scan(storage, volumes=[volume])
-    if any(rules.is_same_or_newer(directory.marker.generation, generation.token) for directory in directories):
+    if any(
+        rules.is_same_or_newer_generation(directory.marker.generation, generation.token) for directory in directories
+    ):
         return
     chosen = next((directory for directory in directories if directory.location == promotion.location), None)
     is_existing = promotion.source in (PromotionSource.UNMARKED, PromotionSource.DIRECTORY)
@@ -439,7 +441,7 @@ def promote(
     with storage.lock(volume):
         stored = folder.read_marker(DATA)
         # The start gate and the leader's request may promote concurrently, so check again under the lock.
-        if stored is not None and rules.is_same_or_newer(stored.marker.generation, generation.token):
+        if stored is not None and rules.is_same_or_newer_generation(stored.marker.generation, generation.token):
             return
         if not is_existing:
             folder.promote_fresh(primary, quarantine_date, adopt_existing=promotion.source is PromotionSource.NEW)
@@ -760,7 +762,7 @@ class _VolumeFolder:
 
     def _decide_displacement(self, new_marker: VolumeMarker) -> DisplacedDataAction:
         is_empty = not self.has(DATA) or self._storage.is_empty(self.volume, DATA)
-        decision = rules.decide_displacement(self.read_marker(DATA), new_marker, is_empty=is_empty)
+        decision = rules.choose_displaced_data_action(self.read_marker(DATA), new_marker, is_empty=is_empty)
         if decision is DisplacedDataAction.REFUSE:
             raise VolumeError(
                 f"cannot replace volume {self.volume}: the primary data on this node is not older than the incoming data"
@@ -831,7 +833,7 @@ class _VolumeFolder:
     def check_replica_install(self, snapshot: str, successor: str) -> bool:
         """Return whether `install_replica` has anything to do. Raises `VolumeError` if it must not run."""
         stored = self.read_marker(DATA)
-        if stored is not None and successor and rules.is_same_or_newer(stored.marker.generation, successor):
+        if stored is not None and successor and rules.is_same_or_newer_generation(stored.marker.generation, successor):
             return False  # the failover is already committed, so this request is stale
         self.check_not_in_use()
         if not self._is_replica_in_place(snapshot):

@@ -22,7 +22,7 @@ from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.reconcile import apply_directory_report
 from swarm.plan.volumes.replication import apply_round_report
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
-from swarm.plan.volumes.restore import require_verification
+from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 from swarm.wire.messages.volumes import SetVolumeReplication
 from tests.plan.volumes.world import World, database
 
@@ -100,7 +100,7 @@ class MarkerWorld(World):
     def restore(self, backup):
         """Restore an earlier record of the volume, as `swarm restore` does."""
         self.commit(Update(evolve(backup, version=self.volume(backup.name).version)))
-        self.apply(require_verification(self.store))
+        self.apply(mark_restored_volumes_unverified(self.store))
 
     def agents(self):
         before = self.store.version

@@ -32,7 +32,7 @@ from swarm.plan.volumes.migration import (
 from swarm.plan.volumes.placement import stop_misplaced_tasks
 from swarm.plan.volumes.reconcile import reconcile_volume
 from swarm.plan.volumes.replication import abort_replication_round
-from swarm.plan.volumes.restore import require_verification
+from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 from swarm.runtime.errors import SwarmError
 from tests.plan.volumes.marker_world import (
     INCOMING,
@@ -246,7 +246,7 @@ def restore_without_the_volume():
     """Return a restored world in which the volume has failed over from w1 to w2, and w2 does not report."""
     world = MarkerWorld("w1 w2")
     world.run()
-    world.apply(require_verification(world.store))
+    world.apply(mark_restored_volumes_unverified(world.store))
     former = start_generation("former")
     world.put("w1", VolumeMarker(PRIMARY, former))
     world.put("w2", VolumeMarker(PRIMARY, derive_generation("failover", [former], ())))

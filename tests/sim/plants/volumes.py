@@ -100,7 +100,7 @@ def restore_trusts_the_backup() -> list[Patch]:
 
 def restore_repeats_a_move() -> list[Patch]:
     """A move in a restored backup runs again, from its stale source and over the newer data."""
-    require = restore.require_verification
+    require = restore.mark_restored_volumes_unverified
 
     def keep_moves(view: Any) -> Any:
         return tuple(
@@ -110,16 +110,16 @@ def restore_repeats_a_move() -> list[Patch]:
     def _key(change: Any) -> str:
         return str(change.object.id if hasattr(change, "object") else "")
 
-    decide = node_rules.decide_displacement
+    decide = node_rules.choose_displaced_data_action
 
     def displace(old: Any, new: Any, *, is_empty: bool) -> Any:
         decision = decide(old, new, is_empty=is_empty)
         return node_rules.DisplacedDataAction.DELETE if decision is node_rules.DisplacedDataAction.REFUSE else decision
 
     return [
-        (restore, "require_verification", keep_moves),
+        (restore, "mark_restored_volumes_unverified", keep_moves),
         (procedures, "check_send_source", lambda *_: None),
-        (node_rules, "decide_displacement", displace),
+        (node_rules, "choose_displaced_data_action", displace),
         *ignore_markers(lambda volume: volume.move),
     ]
 
@@ -147,14 +147,14 @@ def _supersede_blindly(storage: Any, volume: str, token: str, successor: str) ->
 
 def last_pass_has_no_deadline() -> list[Patch]:
     """A move stops its service although another container uses the volume, and then waits for that container forever."""
-    build, abort = node_volumes._build_transfer_request, migration._find_reason_to_abort
+    build, abort = node_volumes._build_transfer_request, migration._find_move_abort_reason
 
     def build_order(task: Any) -> Any:
         return build(evolve(task, services=None) if hasattr(task, "services") else task)
 
     return [
         (node_volumes, "_build_transfer_request", build_order),
-        (migration, "_find_reason_to_abort", lambda view, group, now: abort(view, group, NEVER)),
+        (migration, "_find_move_abort_reason", lambda view, group, now: abort(view, group, NEVER)),
         (migration, "_compute_deadline", lambda *_: NEVER),
         (migration, "record_move_error", lambda volume, error, now: migration._update_move(volume, error=error)),
     ]
@@ -183,7 +183,7 @@ def external_volume_ignores_its_home() -> list[Patch]:
 
 def failback_starts_empty() -> list[Patch]:
     """`volume update --home` accepts a node whose data is superseded or quarantined."""
-    return [(volume_directories, "_has_only_old_data", lambda *_: False)]
+    return [(volume_directories, "_has_only_stale_data", lambda *_: False)]
 
 
 def forgotten_volume_starts_stale() -> list[Patch]:

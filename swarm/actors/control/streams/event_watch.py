@@ -35,7 +35,10 @@ async def follow_events(
         missed = False
         if request.after_index is not None:
             start_position = request.after_index, request.after_number
-            backlog, missed = get_journal().list_after(start_position), not get_journal().has_all_after(start_position)
+            backlog, missed = (
+                get_journal().list_after(start_position),
+                not get_journal().has_all_events_after(start_position),
+            )
             last = max(last, start_position)
         elif request.since is not None:
             backlog = get_journal().list_since(view, request.since)
@@ -66,7 +69,7 @@ async def stream_new_events(
                     with trio.move_on_at(deadline):
                         await store_changes.receive()  # only a wakeup; the events come from the journal
                     while new := get_journal().list_after(last_position)[:EVENT_BATCH_SIZE]:
-                        missed = not get_journal().has_all_after(last_position)  # the reader was too slow
+                        missed = not get_journal().has_all_events_after(last_position)  # the reader was too slow
                         last_position = get_event_position(new[-1])
                         yield EventBatch(tuple(new), missed, *last_position)
         except SwarmError as error:
