@@ -329,7 +329,7 @@ class Agent(TaskAccessHandlers):
             containers = frozenset[TaskId]() if engine is None else await engine.known_tasks()
         except ExecutorError:
             return True  # a stopped engine must not keep its volumes from moving to other nodes
-        return self._tasks.accounts_for(containers, mounted_task_ids)
+        return self._tasks.knows_all_container_volumes(containers, mounted_task_ids)
 
     async def _find_leftovers(self, resource_owner: Executor | TaskFileManager) -> None:
         await self.call_in_turn(

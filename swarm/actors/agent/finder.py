@@ -112,7 +112,7 @@ class _LocalManager:
         await trio.sleep_forever()
 
     def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
-        self.managers.observe_local(succeeded=succeeded)
+        self.managers.record_local_session_result(succeeded=succeeded)
 
 
 @define(eq=False)
@@ -171,7 +171,7 @@ class ManagerPool:
                 + (1 - WEIGHT_SMOOTHING_FACTOR) * self._weights[address]
             )
 
-    def observe_local(self, *, succeeded: bool) -> None:
+    def record_local_session_result(self, *, succeeded: bool) -> None:
         """Record whether a session through the local manager succeeded."""
         self._skip_here = not succeeded
 

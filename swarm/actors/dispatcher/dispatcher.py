@@ -335,7 +335,7 @@ class Dispatcher(Actor):
         self._push_updates()
 
     @handles(ProposalFinished)
-    def handle_proposed(self, message: ProposalFinished, _turn: Turn[None]) -> None:
+    def handle_proposal_result(self, message: ProposalFinished, _turn: Turn[None]) -> None:
         """Notify the waiters of a finished proposal, and propose the writes that have been queued since."""
         self._proposer.finish_proposal(message, self._view)
 

@@ -158,7 +158,7 @@ class Examiner(Actor):
             )
             unheard = await self._find_unresponsive_peers(rest)
         sizes.update({id: size - VXLAN_OVERHEAD_BYTES for id, size in inside.items() if size})
-        unencrypted, stuck = self._underlay.list_unreachable()
+        unencrypted, stuck = self._underlay.list_unreachable_peers()
         peer_ids = [partner.node_id for partner in request.partners]
         return ConnectivityFacts(
             unencrypted=tuple([id for id in peer_ids if id in unencrypted]),

@@ -78,7 +78,7 @@ class ContainerNetworkHandlers:
             request, json.dumps(substitute_bridges(config, bridges)).encode() if bridges else body
         )
 
-    async def change_connection(self, request: HttpRequest) -> HandlerResult:
+    async def connect_or_disconnect_container(self, request: HttpRequest) -> HandlerResult:
         """Connect a container to a network, or disconnect it from one."""
         name = request.parameters["id"]
         bridge = await self._resolve_bridge(request, name)

@@ -84,11 +84,14 @@ class ApiDispatcher:
                 Route("POST", "/networks/create", merged.create_network),
                 Route("POST", "/networks/prune", merged.prune_networks),
                 Route("DELETE", "/networks/{id}", merged.remove_network),
-                Route("POST", "/networks/{id}/connect", attached.change_connection),
-                Route("POST", "/networks/{id}/disconnect", attached.change_connection),
+                Route("POST", "/networks/{id}/connect", attached.connect_or_disconnect_container),
+                Route("POST", "/networks/{id}/disconnect", attached.connect_or_disconnect_container),
                 Route("GET", "/volumes", merged.list_volumes),
                 Route("POST", "/volumes/create", merged.create_volume),
-                *[Route(method, "/volumes/{name}", merged.handle_volume) for method in ("GET", "PUT", "DELETE")],
+                *[
+                    Route(method, "/volumes/{name}", merged.handle_volume_request)
+                    for method in ("GET", "PUT", "DELETE")
+                ],
                 Route("POST", "/containers/create", attached.create_container),
                 Route("GET", "/containers/json", attached.list_containers),
                 Route("GET", "/containers/{id}/json", attached.inspect_container),

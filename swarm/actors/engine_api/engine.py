@@ -131,7 +131,7 @@ class EngineBackend:
             await self.ask("GET", "/_ping")
         return clamp_target_version(request, self.api_version)
 
-    async def route_create(
+    async def route_create_request(
         self, request: HttpRequest, cluster_handler: Handler, is_cluster_request: Callable[[dict[str, Any]], bool]
     ) -> HandlerResult:
         """Route a create request. Send it to `cluster_handler` if `is_cluster_request` returns True for its JSON body,

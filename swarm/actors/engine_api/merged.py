@@ -172,7 +172,7 @@ class MergedResponseHandlers:
 
     async def create_network(self, request: HttpRequest) -> HandlerResult:
         """Create an overlay or swarm-scoped network in the cluster, and any other network on the engine."""
-        return await self._engine.route_create(
+        return await self._engine.route_create_request(
             request, self._cluster, lambda body: body.get("Driver") == "overlay" or body.get("Scope") == "swarm"
         )
 
@@ -235,11 +235,11 @@ class MergedResponseHandlers:
         """Create a CSI volume in the cluster if the request has a cluster volume spec, and otherwise a volume on the
         engine.
         """
-        return await self._engine.route_create(
+        return await self._engine.route_create_request(
             request, self._cluster, lambda body: body.get(CLUSTER_VOLUME_SPEC_KEY) is not None
         )
 
-    async def handle_volume(self, request: HttpRequest) -> HandlerResult:
+    async def handle_volume_request(self, request: HttpRequest) -> HandlerResult:
         """Inspect, update or remove a volume, trying the cluster first and then the engine."""
         body = await request.body.read()
         return body if isinstance(body, HttpRejection) else await self._try_cluster_then_engine(request, body)

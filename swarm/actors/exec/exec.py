@@ -96,7 +96,7 @@ class ExecRelay(Actor):
         self._stream_in_job(turn, run_and_clean_up)
 
     @handles(RegisterExecInput)
-    def offer_input(self, message: RegisterExecInput, turn: Turn[None]) -> None:
+    def register_input(self, message: RegisterExecInput, turn: Turn[None]) -> None:
         """Register the input stream of a session that starts on this node."""
         self._inputs[message.session] = message.typed
 

@@ -388,7 +388,7 @@ class ImagesActor(OperatorApiActor):
         return api.UnusedImages(tuple(prunable), tuple(silent))
 
     @handles(api.ReportUnusedImages)
-    def store_unused_report(self, request: api.ReportUnusedImages, turn: Turn[None]) -> None:
+    def handle_unused_images_report(self, request: api.ReportUnusedImages, turn: Turn[None]) -> None:
         """Record a node's report of its unused images for a `prune --all` in progress."""
         node, report = self._get_author(turn), self._reports.get(request.ticket)
         if report is not None and node in report.awaited:

@@ -409,7 +409,7 @@ async def _report_abandoned_members(manager: ManagerContext, handle: ManagerHand
         handle.say(handle.note)
 
 
-async def _record_forced_cluster(manager: ManagerContext, handle: ManagerHandle) -> None:
+async def _audit_force_new_cluster(manager: ManagerContext, handle: ManagerHandle) -> None:
     """After `--force-new-cluster`, write its audit record once."""
     if not handle.has_unrecorded_force:
         return
@@ -449,7 +449,7 @@ class _LeaderScopeRunner:
                                 "term %d: could not start the leader's actors, retrying: %s", self.term, error.text
                             )
                         else:
-                            await _record_forced_cluster(self._manager, self._life)
+                            await _audit_force_new_cluster(self._manager, self._life)
                             await trio.sleep_forever()
                     await trio.sleep(LEADER_START_RETRY_DELAY_S)
         finally:

@@ -21,7 +21,7 @@ from swarm.actors.identity.startup import establish_identity
 from swarm.actors.node.actor_table import NodeActorDependencies, start_actors
 from swarm.actors.node.host_resources import HostResources, open_host_resources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
-from swarm.actors.node.node import NodeActor, use_credentials
+from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.role_states import RoleStateMachine
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
@@ -120,7 +120,7 @@ async def _run_node_once(
         dialler = AnonymousDialer(net, links)
         identity, founded = await establish_identity(config, ports, state, dialler, callbacks.waiting)
         node = NodeContext(config, ports, state, identity.node, identity.credentials, net, router, links)
-        use_credentials(node, identity.credentials)
+        apply_node_credentials(node, identity.credentials)
         try:
             end = await _run_actors(resources, node, callbacks, founded, stop, trace)
         except* DialError:

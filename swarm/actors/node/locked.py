@@ -177,7 +177,7 @@ async def wait_for_unlock(config: NodeConfig, ports: NodePorts, resources: HostR
         file = node if config.http is None else evolve(node, http=config.http)
         if file.http:
             pages = HttpDispatcher(HealthHandlers(locked.read_status).routes())
-            await pages.load_own_names(file, ports)
+            await pages.load_own_hostnames(file, ports)
             nursery.start_soon(_serve_http, HttpServer(pages.handle_request), ports.open_http(file.http))
         await wait_for_any(locked.unlocked, stop)
         nursery.cancel_scope.cancel()

@@ -51,7 +51,7 @@ NO_LEADER_MESSAGE = "waiting for a leader: too few managers can be reached, or a
 PEER_ROLES = {Role.WORKER: PeerRole.WORKER, Role.MANAGER: PeerRole.MANAGER}
 
 
-def use_credentials(node: NodeContext, credentials: Credentials) -> None:
+def apply_node_credentials(node: NodeContext, credentials: Credentials) -> None:
     """Use the given credentials for new connections.
 
     If the role has changed, open links are closed. If a root is no longer trusted, accepted links are closed, because a
@@ -168,7 +168,7 @@ class NodeActor(Actor):
             log.info("this node is now a %s", role.value)
             self._facts.set(role=role)
         self._notify_change()
-        use_credentials(self._node, message.credentials)
+        apply_node_credentials(self._node, message.credentials)
         # During a root rotation, the managers wait for the description to show the new issuer.
         self.offer("agent", RefreshDescription())
 
@@ -176,7 +176,7 @@ class NodeActor(Actor):
         """Request a new certificate because the disk is locked with a new key."""
         self.offer("renewer", DiskLocked())
 
-    async def is_wanted_as_manager(self) -> bool:
+    async def is_listed_as_manager(self) -> bool:
         """Return True if this node is registered with the managers and they list it as a manager."""
         if not self._is_manager_by_record:
             return False

@@ -206,7 +206,7 @@ class RoleStateMachine:
             with trio.move_on_after(DEMOTION_NOTICE_WAIT_S):
                 await self._facts.wait_until(is_role_decided)
                 break
-            if await self._front.is_wanted_as_manager():
+            if await self._front.is_listed_as_manager():
                 log.info("the managers still list this node as a manager; rejoining the Raft cluster")
                 break
         self._is_expelled = False

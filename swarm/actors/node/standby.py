@@ -114,13 +114,13 @@ class StandbyHandlers:
             root_key=init_request.root.key,
             signers=init_request.root.signers,
         )
-        return await self._request_start(config)
+        return await self._request_node_start(config)
 
     async def handle_join(self, request: HttpRequest, body: Any) -> HandlerResult:
         """Join a cluster."""
         join_request = parse_join_request(body, self._interfaces)
         target = JoinTarget(join_request.managers[0], join_request.token, join_request.managers[1:])
-        return await self._request_start(
+        return await self._request_node_start(
             evolve(self._build_config(join_request.addresses), availability=join_request.availability, join=target)
         )
 
@@ -136,7 +136,7 @@ class StandbyHandlers:
             advertise=addresses.advertise or config.advertise,
         )
 
-    async def _request_start(self, config: NodeConfig) -> HandlerResult:
+    async def _request_node_start(self, config: NodeConfig) -> HandlerResult:
         if self.wish is not None:
             return INIT_OR_JOIN_IN_PROGRESS_REJECTION
         wish = self.wish = InitOrJoinRequest(config)

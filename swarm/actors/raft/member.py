@@ -233,13 +233,13 @@ class RaftMember(Actor):
             self._parts.tick()
 
     @handles(LogBatchWritten)
-    def handle_written(self, message: LogBatchWritten, turn: Turn[None]) -> None:
+    def handle_batch_written(self, message: LogBatchWritten, turn: Turn[None]) -> None:
         """Process a batch that is now durable, releasing the votes and acknowledgments that depend on it."""
         with self._parts.drive_core():
             self._parts.on_written(message.batch)
 
     @handles(DiskWritesFailing)
-    def handle_write_refused(self, message: DiskWritesFailing, turn: Turn[None]) -> None:
+    def handle_writes_failing(self, message: DiskWritesFailing, turn: Turn[None]) -> None:
         """Record that a disk write failed. The write is retried every second."""
         with self._parts.drive_core():
             self._parts.on_write_failure(message.text)
@@ -263,8 +263,8 @@ class RaftMember(Actor):
         self._parts.snapshots.on_saved(message)
 
     @handles(SnapshotAttemptFinished)
-    def handle_snapshot_ended(self, message: SnapshotAttemptFinished, turn: Turn[None]) -> None:
-        self._parts.snapshots.on_ended(message)
+    def handle_snapshot_attempt_finished(self, message: SnapshotAttemptFinished, turn: Turn[None]) -> None:
+        self._parts.snapshots.on_attempt_finished(message)
 
     @handles(SnapshotLoaded)
     def handle_snapshot_loaded(self, message: SnapshotLoaded, turn: Turn[None]) -> None:
@@ -273,7 +273,7 @@ class RaftMember(Actor):
 
     # --- core output -------------------------------------------------------------------------------------------------
     @handles(ProcessRaftReady)
-    def handle_take_ready(self, message: ProcessRaftReady, turn: Turn[None]) -> None:
+    def handle_process_ready(self, message: ProcessRaftReady, turn: Turn[None]) -> None:
         self._parts.pump.flush()
 
 

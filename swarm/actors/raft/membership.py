@@ -169,14 +169,14 @@ class MembershipActor(Actor):
         if not force:
             await self._check_quorum(view, target)
         if target.raft_id == view.raft_id:
-            await self._transfer_and_leave(target, force=force)
+            await self._transfer_leadership_and_leave(target, force=force)
             return
         await self._commit_change(
             MembershipAction.REMOVE, RaftPeer(RaftId(target.raft_id), target.node_id, target.address)
         )
         log.info("removed member %x of node %s", target.raft_id, target.node_id)
 
-    async def _transfer_and_leave(self, target: MemberView, *, force: bool) -> None:
+    async def _transfer_leadership_and_leave(self, target: MemberView, *, force: bool) -> None:
         """Remove the leader itself by transferring leadership and asking the new leader to remove this member."""
         await self._raft.ask(TransferLeadership(), timeout_s=LEADERSHIP_TRANSFER_TIMEOUT_S)
         view = await self._raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)

@@ -39,7 +39,7 @@ async def check_other_managers(
     for member in other_members:
         view = views.get(member.raft_id)
         if view is not None:
-            _check_manager_permits_force(view, member.address, last_term, last_index)
+            _check_safe_to_force_new_cluster(view, member.address, last_term, last_index)
     return tuple(member for member in other_members if member.raft_id not in views)
 
 
@@ -67,7 +67,7 @@ def has_leader(view: NodeStatusView) -> bool:
     return any(member.leader for member in view.members)
 
 
-def _check_manager_permits_force(view: NodeStatusView, address: str, last_term: Term, last_index: Index) -> None:
+def _check_safe_to_force_new_cluster(view: NodeStatusView, address: str, last_term: Term, last_index: Index) -> None:
     other_manager = f"{view.hostname} at {address}"
     if has_leader(view):
         raise SwarmError(

@@ -65,7 +65,7 @@ class PendingProposals:
             else:
                 later.answer(entry.index if with_index else None)
 
-    def fail_through(self, last_index: Index) -> None:
+    def fail_up_to_index(self, last_index: Index) -> None:
         """Fail the proposals up to `last_index`. A snapshot has replaced those entries, so their outcome is unknown."""
         for index in [index for index in self._by_index if index <= last_index]:
             self._by_index.pop(index)[1].fail(make_outcome_unknown_error())

@@ -50,7 +50,7 @@ class Underlay:
     """The shared state that determines where packets for another node are sent: to the node's tunnel address, or
     unencrypted to its host address.
 
-    This object outlives the `tunnel` actor, which is the only caller of `set_reachable`. Other actors call
+    This object outlives the `tunnel` actor, which is the only caller of `set_reachable_peers`. Other actors call
     `set_requirements` and `get_peer_address`, and add a callback to `on_change`.
     """
 
@@ -126,7 +126,7 @@ class Underlay:
             [self.get_peer_address(*item) for item in resolved_hosts.items()]
         )
 
-    def list_unreachable(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
+    def list_unreachable_peers(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
         """Return two sets of unreachable peers. Peers in the first set have a key but have not completed a handshake.
         Peers in the second set have completed a handshake but do not reply through the tunnel.
         """
@@ -140,7 +140,7 @@ class Underlay:
         """Return True if packets to this node are sent through an encrypted tunnel."""
         return node_id in self._reached and node_id in self._open
 
-    def set_reachable(
+    def set_reachable_peers(
         self,
         tunnel_addresses: Mapping[NodeId, tuple[str, str]],
         responsive_nodes: frozenset[NodeId],

@@ -77,7 +77,7 @@ class _TunnelState:
         return max([requirements.me for _, requirements in self.wanted], default=NodeNumber(0))
 
     @property
-    def wanted_ports(self) -> frozenset[int]:
+    def required_ports(self) -> frozenset[int]:
         """The UDP ports that the rules should allow."""
         return frozenset[int]().union(*(requirements.ports for _, requirements in self.wanted))
 
@@ -142,7 +142,7 @@ class TunnelActor(Actor):
 
     # --- desired state ----------------------------------------------------------------------------------------------
     @handles(TunnelKeySettings)
-    def handle_keys_wanted(self, message: TunnelKeySettings, turn: Turn[None]) -> None:
+    def handle_key_settings(self, message: TunnelKeySettings, turn: Turn[None]) -> None:
         """Store the tunnel key settings, and generate a new key if the settings require it."""
         if message != self._keys.settings:
             self._keys.settings = message
@@ -190,7 +190,7 @@ class TunnelActor(Actor):
         )
         if not step.ways and not step.close and not state.ports:
             return seen, state
-        ports = state.wanted_ports if step.ways else frozenset[int]()
+        ports = state.required_ports if step.ways else frozenset[int]()
         if ports and (ports != state.ports or step.open or not state.ways):  # reloading a firewall removes the rules
             await devices.restrict_traffic(ports)
         for key in step.open:
@@ -254,7 +254,7 @@ class TunnelActor(Actor):
         if isinstance(outcome, LinkError):
             self._state = evolve(self._state, remotes=None, ways=frozenset(), ports=frozenset())
             if self._reconciler.failures > 1:
-                self._underlay.set_reachable({}, frozenset(), is_settled=True)
+                self._underlay.set_reachable_peers({}, frozenset(), is_settled=True)
             return
         (seen, task), before = outcome, self._state
         now, remotes = task.jump.adjust_time(self._clock.now()), task.remotes or {}
@@ -265,7 +265,7 @@ class TunnelActor(Actor):
             with suppress(StateDirError):  # harmless: the nodes are probed again after a restart
                 self._store.save_tunnel_nodes(task.open)
         is_settled = task.wanted == frozenset(self._underlay.wanted.items())
-        self._underlay.set_reachable(
+        self._underlay.set_reachable_peers(
             find_reachable_addresses(task.own, remotes, seen, now), task.open, is_settled=is_settled
         )
         if task.ways and self._echo_job is None:

@@ -122,7 +122,7 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
         return left_s
 
     @handles(api.ReportCsiResult)
-    def store_call_result(self, request: api.ReportCsiResult, turn: Turn[None]) -> None:
+    def handle_csi_call_result(self, request: api.ReportCsiResult, turn: Turn[None]) -> None:
         """Store the result of a CSI call."""
         answer = evolve(request.answer, text=truncate_status_text(request.answer.text))
         self._commit_report(turn, partial(self._plan_call_result, request.volume, request.ticket, answer))
@@ -157,7 +157,7 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
 
     # --- mounts ----------------------------------------------------------------------------------------------------
     @handles(api.ReportVolumeReleased)
-    def store_release(self, request: api.ReportVolumeReleased, turn: Turn[None]) -> None:
+    def handle_volume_released(self, request: api.ReportVolumeReleased, turn: Turn[None]) -> None:
         """Record that a node has unmounted a volume, or failed to."""
         node = self._get_calling_node(turn)
 

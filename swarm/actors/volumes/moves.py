@@ -51,7 +51,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
         """Send each node its volume requests if they have changed."""
         is_waiting = self._has_requests or not self._wants_reports
-        has_upgraded = any(event.kind is Kind.NODE and event.alters(Node, _get_version) for event in message.events)
+        has_upgraded = any(
+            event.kind is Kind.NODE and event.alters(Node, _get_node_version) for event in message.events
+        )
         is_relevant = any(event.kind is Kind.VOLUME for event in message.events) or (is_waiting and has_upgraded)
         if message.is_initial or self._has_requests or is_relevant:
             self._send_requests(message.view)
@@ -86,7 +88,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
             )
 
     @handles(api.ReportDirectories)
-    def store_directories(self, request: api.ReportDirectories, turn: Turn[None]) -> None:
+    def handle_directories_report(self, request: api.ReportDirectories, turn: Turn[None]) -> None:
         """Store a node's reported directories and reconcile the affected volumes."""
         node_id, directories = self._get_calling_node(turn), check_directories(request.directories)
 
@@ -117,13 +119,13 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         self._commit_report_and_reply(turn, decide)
 
     @handles(api.ReportVolumeRequestFailed)
-    def store_failure(self, request: api.ReportVolumeRequestFailed, turn: Turn[None]) -> None:
+    def handle_request_failed(self, request: api.ReportVolumeRequestFailed, turn: Turn[None]) -> None:
         """Store why a node could not supersede, promote or delete a directory."""
         node, report = self._get_calling_node(turn), evolve(request, error=truncate_status_text(request.error))
         self._commit_report(turn, lambda view: record_request_failure(view, node, report, self._clock.now()))
 
     @handles(api.ReportMoveStepDone)
-    def store_pass_result(self, request: api.ReportMoveStepDone, turn: Turn[None]) -> None:
+    def handle_move_step_done(self, request: api.ReportMoveStepDone, turn: Turn[None]) -> None:
         """Record that the target node of a volume move has finished a copy pass, or that the pass failed."""
         node, error = self._get_calling_node(turn), truncate_status_text(request.error)
 
@@ -138,7 +140,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         self._commit_report(turn, decide)
 
     @handles(api.ReportReplicaStored)
-    def store_round_result(self, request: api.ReportReplicaStored, turn: Turn[None]) -> None:
+    def handle_replica_stored(self, request: api.ReportReplicaStored, turn: Turn[None]) -> None:
         """Record that a node has a new replica, or that the replication round failed."""
         node, error = self._get_calling_node(turn), truncate_status_text(request.error)
 
@@ -153,7 +155,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         self._commit_report(turn, decide)
 
     @handles(api.ReportReplicaFailover)
-    def store_failover(self, request: api.ReportReplicaFailover, turn: Turn[None]) -> None:
+    def handle_replica_failover(self, request: api.ReportReplicaFailover, turn: Turn[None]) -> None:
         """Record that a replica has replaced a lost volume, or that the failover failed."""
         node, error, is_gone = self._get_calling_node(turn), truncate_status_text(request.error), request.is_gone
         self._commit_report(
@@ -162,7 +164,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         )
 
     @handles(api.ReportVolumeQuarantined)
-    def store_quarantine(self, request: api.ReportVolumeQuarantined, turn: Turn[None]) -> None:
+    def handle_volume_quarantined(self, request: api.ReportVolumeQuarantined, turn: Turn[None]) -> None:
         """Record the name under which a node has quarantined a volume's former primary directory, or the reason why the
         quarantine failed.
         """
@@ -170,5 +172,5 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         self._commit_report(turn, lambda view: apply_quarantine_report(view, request.volume, node, request.name, error))
 
 
-def _get_version(node: Node) -> int:
+def _get_node_version(node: Node) -> int:
     return node.description.version

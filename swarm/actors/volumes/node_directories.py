@@ -77,14 +77,14 @@ class NodeDirectories:
         """Store the leader's settings for directory reports and measurements, and wake the scan loop if necessary."""
         has_changed = (requests.wants_report, requests.measured) != (self._wants_report, self._measured)
         self._wants_report, self._measured = requests.wants_report, requests.measured
-        if has_changed or not self._is_known_to_leader():
+        if has_changed or not self._has_reported_to_leader():
             self._wake.set()
 
     def handle_leader_lost(self) -> None:
         """Ensure that the next leader receives a full report."""
         self._leader_number += 1
 
-    def _is_known_to_leader(self) -> bool:
+    def _has_reported_to_leader(self) -> bool:
         return self._reported_to == self._leader_number
 
     async def watch(self) -> NoReturn:
@@ -104,7 +104,7 @@ class NodeDirectories:
                 await self._wake.wait()
 
     async def _scan_and_measure(self) -> None:
-        if not self._is_known_to_leader():
+        if not self._has_reported_to_leader():
             await self.report()  # tasks may be waiting for it, and measuring can take minutes
         is_due = trio.current_time() >= self._sent_at + REPORT_REFRESH_INTERVAL_S
         if is_due:
@@ -178,7 +178,7 @@ class NodeDirectories:
                 raise NotAdmitted(
                     f"waiting for container {earlier[0]} to stop, because it still uses volume {volumes[0]}"
                 )
-            if not self._is_known_to_leader():
+            if not self._has_reported_to_leader():
                 await self.report()
             for _ in range(ADMISSION_REQUESTS_MAX):
                 admission = await self._request_admission(workload, volumes, is_starting=is_starting)

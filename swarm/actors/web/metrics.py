@@ -114,7 +114,7 @@ class MetricsCollector(Actor):
         if manager is not None:
             collected += families.collect_manager_metrics(status, node.meters, usage)
         if manager is None or status.leader != node.node_id:
-            self._stop_counting()
+            self._stop_counting_tasks()
         elif (tally := await self._get_task_counts(manager)) is not None:
             collected += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
             collected += families.collect_usage_metrics(manager.view(), manager.usages)
@@ -141,13 +141,13 @@ class MetricsCollector(Actor):
     async def _get_task_counts(self, manager: ManagerContext) -> TaskTally | None:
         """Return the leader's task counts, or None if the initial count takes too long."""
         if self._watched_manager is not manager:
-            self._stop_counting()
+            self._stop_counting_tasks()
             self._watched_manager, self._counting = manager, self.job(self._maintain_task_counts, manager)
         with trio.move_on_after(INITIAL_COUNT_TIMEOUT_S):
             await self._counted.wait()
         return self._tally
 
-    def _stop_counting(self) -> None:
+    def _stop_counting_tasks(self) -> None:
         """Stop counting and discard the counts, after an idle timeout or when this manager is no longer the leader."""
         self._counting.cancel()
         self._watched_manager = self._tally = None
@@ -161,7 +161,7 @@ class MetricsCollector(Actor):
             except (SwarmError, trio.EndOfChannel) as error:  # the watch fell behind, or the manager is stopping
                 log.debug("the store watch for task metrics ended; recounting the tasks: %s", error)
                 await trio.sleep(RETRY_DELAY_S)
-        self._stop_counting()
+        self._stop_counting_tasks()
 
     async def _count_tasks_and_watch_store(self, manager: ManagerContext) -> None:
         async with manager.store.stream(WatchStore(), window=STORE_WATCH_WINDOW) as store_changes:

@@ -42,7 +42,7 @@ class HttpDispatcher:
         self._routes = Routes(routes)
         self._names: frozenset[str] = frozenset()
 
-    async def load_own_names(self, file: NodeFile, ports: NodePorts) -> None:
+    async def load_own_hostnames(self, file: NodeFile, ports: NodePorts) -> None:
         """Determine the node's own hostnames, which are accepted in the `Host` header."""
         hosts = [split_address(address)[0] for address in (file.http, file.advertise) if address]
         names = (*hosts, file.hostname, ports.hostname(), await ports.get_full_hostname())
@@ -78,7 +78,7 @@ class WebServer(Actor):
 
     async def on_start(self) -> None:
         """Open the port."""
-        await self._dispatcher.load_own_names(self._node.file, self._node.ports)
+        await self._dispatcher.load_own_hostnames(self._node.file, self._node.ports)
         await self._listeners.open(self._socket)
         if self._socket.failure is not None and self._node.config.http:
             # forget it, so that a typo does not break the next start too

@@ -118,9 +118,9 @@ def test_renewer_is_notified_only_of_differences_from_the_credentials() -> None:
 async def test_busy_agent_does_not_crash_an_expelled_node(autojump_clock: Any) -> None:
     node, agent = make_node_actor(PeerRole.MANAGER), ProbeRef("agent")
     node.actors["agent"], node._is_manager_by_record = agent, True
-    assert not await node.is_wanted_as_manager()
+    assert not await node.is_listed_as_manager()
     agent.answers[GetAgentStatus] = lambda request: AgentStatus(registered=True)
-    assert await node.is_wanted_as_manager()
+    assert await node.is_listed_as_manager()
 
 
 async def test_leave_is_retried_when_the_sessions_manager_is_no_longer_the_leader(autojump_clock: Any) -> None:

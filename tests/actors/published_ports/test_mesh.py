@@ -279,7 +279,7 @@ async def test_packets_go_through_a_tunnel_once_there_is_one(autojump_clock: Any
         await trio.sleep(1)
         assert node.plane.place is not None and node.plane.place.inside == {}
         assert [peer.id for peer in node.underlay.wanted["mesh"].peers] == [other]
-        node.underlay.set_reachable({other: ("10.127.0.2", "fd73::2")}, frozenset([other]), is_settled=True)
+        node.underlay.set_reachable_peers({other: ("10.127.0.2", "fd73::2")}, frozenset([other]), is_settled=True)
         await trio.sleep(1)
         assert node.plane.place.inside == {2: "10.127.0.2"}
 

@@ -127,11 +127,11 @@ class CsiMounter:
     # --- instructions from the leader ------------------------------------------------------------------------------
     async def _follow_leader(self, nursery: trio.Nursery) -> None:
         def on_assignments(tasks: api.CsiAssignments) -> None:
-            self._set_instructions(tasks)
+            self._set_assignments(tasks)
             self._calls.reconcile(tasks, nursery)
 
         def on_leader_lost() -> None:
-            nursery.start_soon(self._expire_instructions, self._tasks)
+            nursery.start_soon(self._expire_assignments, self._tasks)
 
         await self._leader.follow_leader(
             LEADER_ACTOR_NAME,
@@ -141,19 +141,19 @@ class CsiMounter:
             on_disconnect=on_leader_lost,
         )
 
-    def _set_instructions(self, assignments: api.CsiAssignments | None) -> None:
+    def _set_assignments(self, assignments: api.CsiAssignments | None) -> None:
         self._tasks = assignments
         self._updated.set()
         self._updated = trio.Event()
 
-    async def _expire_instructions(self, last_assignments: api.CsiAssignments | None) -> None:
+    async def _expire_assignments(self, last_assignments: api.CsiAssignments | None) -> None:
         """Discard the leader's instructions if no new ones arrive within a lease period.
 
         After that time, the leader may give another node any volume that no local task is using.
         """
         await trio.sleep(LEASE_DURATION_S)
         if last_assignments is not None and self._tasks is last_assignments:
-            self._set_instructions(None)
+            self._set_assignments(None)
 
     async def ask(self, request: Request[R]) -> R:
         """Send a request to the leader and return the reply. Raise `SwarmError` on failure."""
@@ -164,7 +164,7 @@ class CsiMounter:
         and a volume that was still mounted would lose any unwritten data.
         """
         self.is_leaving = True
-        self._set_instructions(self._tasks)
+        self._set_assignments(self._tasks)
         with trio.move_on_after(LEAVE_TIMEOUT_S):
             while self._drivers.list_mount_paths():  # noqa: ASYNC110  a directory has no event
                 await trio.sleep(LEAVE_POLL_INTERVAL_S)

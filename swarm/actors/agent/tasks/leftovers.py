@@ -75,7 +75,7 @@ class StrayReaper:
         spared: list[StrayTask] = []
         for executor in self._executors.values():
             try:
-                for stray in await self._filter_by_removed_node(await executor.strays()):
+                for stray in await self._find_strays_of_removed_nodes(await executor.strays()):
                     if stray.is_forsaken:
                         log.warning(
                             "stopping task %s: it was started by node %s, which was removed from the cluster and "
@@ -92,7 +92,7 @@ class StrayReaper:
                 )
         self._report_spared_tasks(spared)
 
-    async def _filter_by_removed_node(self, strays: tuple[StrayTask, ...]) -> list[StrayTask]:
+    async def _find_strays_of_removed_nodes(self, strays: tuple[StrayTask, ...]) -> list[StrayTask]:
         if not strays:
             return []
         if self.session is None:

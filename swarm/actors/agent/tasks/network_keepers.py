@@ -155,7 +155,7 @@ class NetworkKeeper:
         """Wait until DNS names and packet tables reflect all changes forwarded so far, or until updating them has failed."""
         await _ask_best_effort(self._actor, WaitForNetworkSync(), SETTLE_TIMEOUT_S)
 
-    async def wait_for_departure(self, task_id: TaskId) -> None:
+    async def wait_for_deregistration(self, task_id: TaskId) -> None:
         """Wait until no node's DNS names or virtual IPs route to the task, for at most `DEREGISTRATION_TIMEOUT_S`."""
         with trio.move_on_after(DEREGISTRATION_TIMEOUT_S):
             while True:

@@ -211,7 +211,7 @@ class TaskOperations:
             if list_ingress_ports(self._workload.spec):
                 nursery.start_soon(self._ports.mesh.catch_up)
             if self._workload.spec.task.networks and status.addresses:
-                nursery.start_soon(self._ports.networks.wait_for_departure, self._workload.task_id)
+                nursery.start_soon(self._ports.networks.wait_for_deregistration, self._workload.task_id)
 
     async def delete_files(self) -> None:
         """Delete the task's secrets and configs once they are no longer in use."""

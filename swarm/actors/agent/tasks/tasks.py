@@ -158,7 +158,7 @@ class AgentTasks:
         mounted_task_ids.intersection_update(self.known)
         return volume_uses
 
-    def accounts_for(self, containers: Collection[TaskId], mounted_task_ids: Collection[TaskId]) -> bool:
+    def knows_all_container_volumes(self, containers: Collection[TaskId], mounted_task_ids: Collection[TaskId]) -> bool:
         """Return True if `list_volumes_in_use` covers the volumes of all the given containers.
 
         If the task store has been lost or rolled back, the result is False until each container has been adopted or

@@ -130,7 +130,7 @@ class StoreFeed:
 
     def install(self, snapshot: RaftSnapshot) -> None:
         """Send the store a snapshot from the leader, which must already be durable. It replaces the store's entire state."""
-        self._proposals.fail_through(snapshot.meta.index)
+        self._proposals.fail_up_to_index(snapshot.meta.index)
         if self.store is not None:
             meta = snapshot.meta
             self._send(InstallSnapshot(meta.index, meta.term, snapshot.chunks), meta.index, ())

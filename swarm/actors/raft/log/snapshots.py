@@ -187,7 +187,7 @@ class RaftSnapshotter:
             problem = error.text
         await self._host.ref.tell(SnapshotAttemptFinished(problem))
 
-    def on_ended(self, message: SnapshotAttemptFinished) -> None:
+    def on_attempt_finished(self, message: SnapshotAttemptFinished) -> None:
         """Finish a snapshot attempt, and log its error if it failed."""
         self._busy = False
         if message.problem:

@@ -65,14 +65,14 @@ async def test_stop_waits_for_the_leader_up_to_the_timeout(
         dispatcher = await scope.start("dispatcher", lambda: Leader(work_s, refusals))
         keeper.session = SessionUp(1, "session", dispatcher, NodeId("m1"), awaits)
         began = trio.current_time()
-        await keeper.wait_for_departure(TaskId("t1"))
+        await keeper.wait_for_deregistration(TaskId("t1"))
         assert trio.current_time() - began == pytest.approx(waits_s, abs=0.1)
 
 
 async def test_stop_without_a_manager_waits_for_the_next_session(autojump_clock: Any) -> None:
     keeper = NetworkKeeper(ME, None, None, resolve_nothing, Highest(), Underlay())
     began = trio.current_time()
-    await keeper.wait_for_departure(TaskId("t1"))
+    await keeper.wait_for_deregistration(TaskId("t1"))
     assert trio.current_time() - began == pytest.approx(DEREGISTRATION_TIMEOUT_S, abs=0.1)
 
 
@@ -83,5 +83,5 @@ async def test_concurrent_departure_requests_are_limited(autojump_clock: Any) ->
         keeper.session = SessionUp(1, "session", dispatcher, NodeId("m1"), awaits_networks=True)
         async with trio.open_nursery() as nursery:
             for number in range(100):
-                nursery.start_soon(keeper.wait_for_departure, TaskId(f"t{number}"))
+                nursery.start_soon(keeper.wait_for_deregistration, TaskId(f"t{number}"))
         assert leader.open_max == CONCURRENT_DEREGISTRATIONS_MAX
