@@ -37,9 +37,9 @@ class ErrorReportingGroup(FullHelpGroup):
         except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise  # `--help` exits this way and must not pay for the import below.
         except (Exception, BaseExceptionGroup) as error:  # The top-level handler for all commands.
-            from swarm.commands.common.failures import exit_if_expected
+            from swarm.commands.common.failures import exit_on_expected_error
 
-            exit_if_expected(error)
+            exit_on_expected_error(error)
             raise
 
 

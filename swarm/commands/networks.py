@@ -40,7 +40,7 @@ def create(
         exit_with_usage_error("--subnet is empty: use a value such as 10.8.0.0/16, or omit it to get a free subnet")
     with report_usage_errors():
         parsed_labels = parse_pairs(labels, "--label")
-        is_encrypted = _is_encrypted(options)
+        is_encrypted = _parse_encrypted_option(options)
         subnet, subnet_ipv6 = split_by_family(subnets)
     request = CreateNetwork(
         name, subnet, parsed_labels, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6
@@ -50,7 +50,7 @@ def create(
     context.show(created.network, [created.network.name])
 
 
-def _is_encrypted(options: Sequence[str]) -> bool:
+def _parse_encrypted_option(options: Sequence[str]) -> bool:
     """Return True if the options include `encrypted`, which is the only supported Docker network option. As in Docker,
     the option's value is ignored.
     """

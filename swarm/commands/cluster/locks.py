@@ -47,7 +47,7 @@ def show_unlock_key(context: Context, rotate: bool) -> None:
             "running managers now use the new key, but stopped managers still need the old one: keep the old key "
             "until every stopped manager has been started again"
         )
-    context.show(view, [view.key], lambda: output.print_lines(_format_instructions(view.key)))
+    context.show(view, [view.key], lambda: output.print_lines(_format_unlock_instructions(view.key)))
 
 
 def _fetch_unlock_key(context: Context) -> UnlockKeyView:
@@ -66,7 +66,7 @@ def _fetch_unlock_key(context: Context) -> UnlockKeyView:
     return view
 
 
-def _format_instructions(key: str) -> list[str]:
+def _format_unlock_instructions(key: str) -> list[str]:
     return [
         "To unlock a manager after it restarts, run `swarm unlock` there and provide this key:",
         "",

@@ -33,7 +33,7 @@ def show_token(context: Context, role: Role, rotate: bool, uses: int | None, exp
     view = context.ask(GetToken(role, rotate=rotate))
     if rotate:
         output.note("the old token no longer works; nodes that have already joined are not affected")
-    context.show(view, [view.token], lambda: _print_instructions(role, view.token, view.address))
+    context.show(view, [view.token], lambda: _print_join_instructions(role, view.token, view.address))
 
 
 def _create_limited_token(context: Context, role: Role, uses: int | None, expires: str | None) -> None:
@@ -44,10 +44,10 @@ def _create_limited_token(context: Context, role: Role, uses: int | None, expire
         f"the token is valid for {machines} until {output.format_time(created.limits.expires_at)}; it will not be "
         "shown again"
     )
-    context.show(created, [created.token], lambda: _print_instructions(role, created.token, created.address))
+    context.show(created, [created.token], lambda: _print_join_instructions(role, created.token, created.address))
 
 
-def _print_instructions(role: Role, token: str, address: str) -> None:
+def _print_join_instructions(role: Role, token: str, address: str) -> None:
     """Print the join command.
 
     The token is passed in the environment to keep it out of process listings: only a process's owner can read its

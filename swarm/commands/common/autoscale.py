@@ -38,10 +38,10 @@ def parse_metric(text: str) -> ScaleMetric:
     # In a Compose file, no shell has stripped the quotes.
     if len(source) > 1 and source[0] == source[-1] and source[0] in "'\"":
         source = source[1:-1]
-    return ScaleMetric(measure, _parse_target(target.strip(), measure), source)
+    return ScaleMetric(measure, _parse_metric_target(target.strip(), measure), source)
 
 
-def _parse_target(text: str, measure: MetricKind) -> float:
+def _parse_metric_target(text: str, measure: MetricKind) -> float:
     try:
         return float(text.removesuffix("%").strip() if measure in UTILIZATION_METRICS else text)
     except ValueError:

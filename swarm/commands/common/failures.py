@@ -16,7 +16,7 @@ _CLEAN_EXIT_EXCEPTIONS = (SystemExit, KeyboardInterrupt, click.ClickException, c
 """The exceptions that Click or the interpreter turn into a clean exit, unless they are wrapped in a group."""
 
 
-def exit_if_expected(error: BaseException) -> None:
+def exit_on_expected_error(error: BaseException) -> None:
     """Exit the process if `error` is an expected error or a group of expected errors. Return normally if any of the
     errors indicates a bug.
     """

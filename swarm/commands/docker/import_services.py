@@ -231,9 +231,9 @@ class _Importer:
         return ""
 
     def _is_first_occurrence(self, kind: str, name: str) -> bool:
-        is_news = (kind, name) not in self._listed
+        is_new = (kind, name) not in self._listed
         self._listed.add((kind, name))
-        return is_news
+        return is_new
 
     def _create_object(self, kind: str, name: str, request: Any, import_note: str = "") -> Iterator[ImportResult]:
         if not self._is_first_occurrence(kind, name):

@@ -98,7 +98,7 @@ def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
         elif source.is_directory_contents:
             name = "."
         with tar_archives.open_archive_stream(cast(IO[bytes], output)) as archive:
-            if _is_stream(target):
+            if _is_stream_path(target):
                 tar_archives.write_single_file_content(archive, target)
             else:
                 unpack(archive, directory, name)
@@ -106,7 +106,7 @@ def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
             pass  # Drain the padding of the archive's last block, then the exit code.
 
 
-def _is_stream(target: str) -> bool:
+def _is_stream_path(target: str) -> bool:
     """Return True if `target` is a device, a FIFO or a file descriptor path. Such a target must be written to rather
     than replaced.
 

@@ -54,7 +54,7 @@ def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
     sys.exit(code)
 
 
-def resolve_variables(entries: Iterable[str]) -> tuple[str, ...]:
+def resolve_env_flags(entries: Iterable[str]) -> tuple[str, ...]:
     """Resolve `--env` values. As in Docker, a bare name takes its value from this environment, or is omitted if unset."""
     inherited = ((text, os.environ.get(text)) for text in entries if "=" not in text)
     return (

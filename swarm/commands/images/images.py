@@ -150,12 +150,12 @@ def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -
         prunable, silent = answer.images, answer.silent
     else:
         prunable = context.ask(PruneImages(plan_only=dry_run))
-    _show_prunable(context, prunable, dry_run=dry_run)
+    _show_prunable_images(context, prunable, dry_run=dry_run)
     if silent:
         exit_with_error(f"no response from {', '.join(silent)}: cannot determine which of their images to prune")
 
 
-def _show_prunable(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:
+def _show_prunable_images(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:
     if context.json or context.quiet:
         context.show(images, (image.digest for image in images), lambda: None)
         return

@@ -89,7 +89,7 @@ def _run_in_foreground(options: StartOptions, address: str | None, token: str | 
     from swarm.actors.context import JoinTarget
     from swarm.actors.node.daemon import run_daemon
 
-    notify = _make_notifier()
+    notify = _make_startup_notifier()
     config = build_node_config(options, None if address is None or token is None else JoinTarget(address, token))
     try:
         run_daemon(config, options.log_level, notify)
@@ -99,7 +99,7 @@ def _run_in_foreground(options: StartOptions, address: str | None, token: str | 
         exit_with_error(error.text, _get_startup_exit_code(error), hint)
 
 
-def _make_notifier() -> Callable[[dict[str, str]], None]:
+def _make_startup_notifier() -> Callable[[dict[str, str]], None]:
     """Return a function that reports the daemon's startup progress. A detached daemon reports to its parent command. A
     foreground daemon prints to the terminal.
     """

@@ -91,7 +91,7 @@ class Demo:
             self.run_swarm("up", *options)
         self.seen[self.get_status(name)["pid"]] = name
 
-    def start_each(self, names: Sequence[str], token: str) -> None:
+    def start_nodes(self, names: Sequence[str], token: str) -> None:
         """Start nodes one after another."""
         for name in names:
             self.start(name, token)
@@ -188,7 +188,7 @@ def form_cluster(demo: Demo) -> None:
     pool = ThreadPoolExecutor(max_workers=2)
     try:
         for join in [
-            pool.submit(demo.start_each, names, token)
+            pool.submit(demo.start_nodes, names, token)
             for names, token in ((MANAGERS[1:], manager_token), (WORKERS, worker_token))
         ]:
             join.result()
@@ -250,7 +250,7 @@ def simulate_worker_loss(demo: Demo, port_prefix: int) -> None:
     print_heading(f"{lost} loses power: its daemon and its tasks are killed")
     started_at = monotonic_seconds()
     demo.kill_machine(lost)
-    demo.wait_until("all replicas run elsewhere", lambda: len(_list_tasks_elsewhere(demo, lost)) == REPLICAS)
+    demo.wait_until("all replicas run elsewhere", lambda: len(_list_tasks_on_other_nodes(demo, lost)) == REPLICAS)
     print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - started_at:.2f} s")
     demo.run_swarm("svc", "ps", "web", "--running", node=demo.pick_manager())
     fetch_replica_pages(demo, port_prefix, REPLICAS)
@@ -260,7 +260,7 @@ def simulate_worker_loss(demo: Demo, port_prefix: int) -> None:
         raise DemoFailed(f"{lost} was removed and is still listed")
 
 
-def _list_tasks_elsewhere(demo: Demo, lost_node: str) -> list[Any]:
+def _list_tasks_on_other_nodes(demo: Demo, lost_node: str) -> list[Any]:
     return [view for view in demo.list_running_tasks() if view["node_name"] != lost_node]
 
 
@@ -288,7 +288,7 @@ def _count_reachable_managers(demo: Demo) -> int:
     return sum(bool(view["leader"] or view["reachable"]) for view in demo.run_json("node", "ls"))
 
 
-def change_service(demo: Demo, port_prefix: int) -> None:
+def scale_drain_and_remove(demo: Demo, port_prefix: int) -> None:
     """Scale the service, drain a worker, remove the service."""
     print_heading("scale")
     demo.run_swarm("svc", "scale", "web=8", "--timeout", "30s", node=demo.pick_manager())
@@ -391,7 +391,7 @@ def main() -> None:
             run_service(demo, prefix)
             simulate_worker_loss(demo, prefix)
             simulate_leader_loss(demo)
-            change_service(demo, prefix)
+            scale_drain_and_remove(demo, prefix)
             stop_all_nodes(demo)
     except (DemoFailed, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"\nthe demo failed: {error}\n")

@@ -179,11 +179,11 @@ def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterat
                 f"service {stored_name} cannot be renamed to {spec.name}: keep the old name, or run "
                 f"`swarm svc rm {stored_name}`, then deploy again"
             )
-        elif stored is not None and type(stored.spec.mode) is not type(spec.mode) and not _becomes_job(stack, spec):
+        elif stored is not None and type(stored.spec.mode) is not type(spec.mode) and not _is_implicit_job(stack, spec):
             yield f"the mode of service {spec.name} cannot change: run `swarm svc rm {spec.name}`, then deploy again"
 
 
-def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
+def _is_implicit_job(stack: Stack, spec: ServiceSpec) -> bool:
     """Return True if the service is implicitly a job, because it has a cron schedule or because another service waits
     for it to complete.
 
@@ -197,7 +197,7 @@ def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
     )
 
 
-def find_outdated_labels(stack: Stack, inventory: ClusterInventory) -> list[str]:
+def find_networks_with_outdated_labels(stack: Stack, inventory: ClusterInventory) -> list[str]:
     """Return the names of networks whose labels differ from the file. A network keeps the labels it was created with."""
     labels = {make_network_key(view.network.name): view.network.labels for view in inventory.networks}
     return [
@@ -300,10 +300,12 @@ def _plan_replication_steps(stack: Stack, inventory: ClusterInventory, *, ends_f
             desired.on_loss is not FailoverPolicy.COPY or not desired.count
         )
         if desired != stored and is_ending == ends_failover:
-            yield DeployStep("update", "volume", request.name, _describe_rule_change(stored, desired), request=request)
+            yield DeployStep(
+                "update", "volume", request.name, _describe_policy_change(stored, desired), request=request
+            )
 
 
-def _describe_rule_change(old_policy: ReplicationPolicy, new_policy: ReplicationPolicy) -> str:
+def _describe_policy_change(old_policy: ReplicationPolicy, new_policy: ReplicationPolicy) -> str:
     parts = [f"{new_policy.count} copies"]
     if new_policy.every_s != old_policy.every_s:
         parts.append(f"every {new_policy.every_s:g} s")

@@ -35,8 +35,8 @@ from swarm.commands.stacks.plan import (
     build_file_updates,
     find_deploy_errors,
     find_empty_volume_warnings,
+    find_networks_with_outdated_labels,
     find_obsolete_services,
-    find_outdated_labels,
     group_by_start_order,
     list_stack_volumes,
     merge_with_stored_spec,
@@ -157,7 +157,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
             warn_about_trailing_newline(step.request.kind, step.name, step.request.data)
     output.warn(find_empty_volume_warnings(stack, inventory))
-    for network in find_outdated_labels(stack, inventory):
+    for network in find_networks_with_outdated_labels(stack, inventory):
         output.note(f"note: network {network} keeps its original labels, because network labels cannot be changed")
     if not options.prune:
         for service in find_obsolete_services(stack, inventory):
@@ -202,7 +202,7 @@ def _apply_steps(context: Context, steps: Sequence[DeployStep]) -> tuple[list[Se
     written: dict[str, Service] = {}
     removed: list[Service] = []
     for step in steps:
-        match _send_step(context, step.request):
+        match _send_step_request(context, step.request):
             case ServiceWriteResult() as found:
                 output.warn(found.warnings)
                 written[found.service.id] = found.service
@@ -215,7 +215,7 @@ def _apply_steps(context: Context, steps: Sequence[DeployStep]) -> tuple[list[Se
     return list(written.values()), removed
 
 
-def _send_step(context: Context, request: StepRequest) -> object:
+def _send_step_request(context: Context, request: StepRequest) -> object:
     """Send a step's request and return the reply."""
     if isinstance(request, ChangeService):
         return update_service_spec(

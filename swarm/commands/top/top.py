@@ -142,7 +142,7 @@ class _TopApp:
             link = await daemon.get_link()
             if kind is TopList.SERVICES:
                 explanation = await link.ask(ExplainService(row.id), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
-                for line in _format_reasons(group_explanations(explanation)):
+                for line in _format_placement_reasons(group_explanations(explanation)):
                     yield line
             elif kind is TopList.TASKS:
                 async with link.stream(FollowLogs(row.id, tail=LOG_TAIL_LINES)) as stream:
@@ -152,7 +152,7 @@ class _TopApp:
             yield error.text
 
 
-def _format_reasons(explanation: dict[str, Any]) -> list[str]:
+def _format_placement_reasons(explanation: dict[str, Any]) -> list[str]:
     lines = list(explanation["notes"])
     for group in explanation["groups"]:
         more = f" and {group['more']} more" if group["more"] else ""

@@ -87,7 +87,7 @@ def run(
         interactive,
         user,
         workdir,
-        terminal.resolve_variables(env or ()),
+        terminal.resolve_env_flags(env or ()),
         privileged,
         rows,
         columns,

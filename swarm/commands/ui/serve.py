@@ -61,7 +61,7 @@ async def _run_ui_server(socket: str, port: int, key: str, page_path: str, open_
         output.print_lines([link])
         output.flush_stdout()
         output.note("Anyone who has this link can read the cluster until you stop this command with Ctrl-C.")
-        with open_in_browser(link) if open_browser and _has_desktop() else nullcontext():
+        with open_in_browser(link) if open_browser and _can_open_browser() else nullcontext():
             await trio.sleep_forever()
 
 
@@ -77,7 +77,7 @@ async def _open_listeners(port: int) -> list[trio.SocketListener]:
         return await trio.open_tcp_listeners(0, host=LISTEN_HOST)
 
 
-def _has_desktop() -> bool:
+def _can_open_browser() -> bool:
     """Return True if a browser can be opened from this session. In an SSH session, the browser would open on the wrong
     host. For the root user, the browser would not start.
     """

@@ -125,7 +125,7 @@ class UiRequestHandler:
 
     async def _handle_log_stream(self, request: HttpRequest) -> HandlerResult:
         return self._stream_json(
-            FollowLogs(request.parameters["id"], follow=True, tail=LOG_TAIL_LINES), build_output_document
+            FollowLogs(request.parameters["id"], follow=True, tail=LOG_TAIL_LINES), build_log_document
         )
 
     def _stream_json(self, request: Subscribe[T], build_document: Callable[[T], Any]) -> Response:
@@ -158,7 +158,7 @@ def build_history_document(revisions: Iterable[Revision], names: Mapping[NodeId,
     ]
 
 
-def build_output_document(item: LogItem) -> dict[str, Any]:
+def build_log_document(item: LogItem) -> dict[str, Any]:
     """Convert a line of output, or a note, to a JSON object for the page."""
     line = item.line
     if line is None:

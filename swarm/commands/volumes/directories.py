@@ -117,7 +117,7 @@ def promote(
     view = context.ask(PromoteDirectory(name, directory, is_empty, None if chosen is None else chosen.token))
     if not wait.detach:
         names = [name, *(other.volume.name for other in companions)]
-        _poll_until_done(lambda: _check_promotions(context, names), wait, "the promotion", name)
+        _poll_until_done(lambda: _describe_pending_promotions(context, names), wait, "the promotion", name)
         view = context.ask(InspectVolume(name))
     state = "is being promoted on" if any(primary.promotion for primary in view.volume.homes) else "is on"
     context.show(view, [name], lambda: output.print_lines([f"{name} {state} {', '.join(view.homes)}"]))
@@ -227,7 +227,7 @@ def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]
             )
 
 
-def _check_promotions(context: Context, names: Sequence[str]) -> str:
+def _describe_pending_promotions(context: Context, names: Sequence[str]) -> str:
     """Return a description of what the promotion is waiting for, or an empty string once the promotion is complete."""
     for name in names:
         for primary in context.ask(InspectVolume(name)).volume.homes:
@@ -268,7 +268,7 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *,
     # Repeat the request as it was. Naming the listed directories would force their deletion even if one was written to since.
     doomed = context.ask(PruneDirectories(name, tuple(ids)))
     if not wait.detach:
-        _poll_until_done(lambda: _check_deletions(context, name, doomed), wait, "the deletion", name)
+        _poll_until_done(lambda: _describe_pending_deletions(context, name, doomed), wait, "the deletion", name)
     verb = "deleting" if wait.detach else "deleted"
     context.show(
         doomed,
@@ -292,7 +292,7 @@ def _format_total_size(directories: Sequence[DirectoryView]) -> str:
     )
 
 
-def _check_deletions(context: Context, name: str, directories: Sequence[DirectoryView]) -> str:
+def _describe_pending_deletions(context: Context, name: str, directories: Sequence[DirectoryView]) -> str:
     """Return a description of what the deletion is waiting for, or an empty string once the deletion is complete."""
     # Listing directories makes the nodes measure them, so poll the stored volume for as long as it has the answer.
     view = _send_request_or_none(context, InspectVolume(name))
