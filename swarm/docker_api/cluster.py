@@ -157,7 +157,7 @@ def render_tls_info(root_pem: bytes) -> dict[str, str]:
     }
 
 
-def parse_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSettings:
+def parse_cluster_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSettings:
     """Parse the settings that a client sent and merge them into the current ones. Raises INVALID."""
     settings: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _PLACEHOLDER_NAME_TRANSLATOR)
     return settings

@@ -137,7 +137,7 @@ def _compile_expression(text: str) -> re.Pattern[str]:
 
 def parse_filters(text: str, *valid_keys: str) -> Filters:
     """Parse a request's filters. Raises INVALID for a key that is not in `valid_keys`."""
-    filters = parse_any_filters(text)
+    filters = parse_filters_with_any_keys(text)
     for key in filters.values:
         if key not in valid_keys:
             raise SwarmError(
@@ -147,7 +147,7 @@ def parse_filters(text: str, *valid_keys: str) -> Filters:
     return filters
 
 
-def parse_any_filters(text: str) -> Filters:
+def parse_filters_with_any_keys(text: str) -> Filters:
     """Parse a request's filters, accepting any keys."""
     try:
         values = json.loads(text) if text else {}

@@ -13,8 +13,8 @@ from swarm.docker_api.cluster import (
     DOCKER_DEFAULT_POOL,
     RequestedRootCa,
     is_docker_default_pool,
+    parse_cluster_settings,
     parse_root_ca,
-    parse_settings,
 )
 from swarm.docker_api.json_field import JsonField, JsonFields
 from swarm.docker_api.node_json import AVAILABILITIES_BY_NAME
@@ -68,7 +68,7 @@ class ForceNewClusterRequest:
         """Return the current cluster settings merged with the settings in this request. The request can turn autolock
         on but never off, because clients send the autolock flag even when the user did not set it.
         """
-        return evolve(parse_settings(self.spec, current), autolock=current.autolock or self.autolock)
+        return evolve(parse_cluster_settings(self.spec, current), autolock=current.autolock or self.autolock)
 
 
 @frozen
@@ -95,7 +95,7 @@ def parse_init_request(body: object, resolve_interface: InterfaceResolver) -> In
             "Spec",
         )
     )
-    settings = parse_settings(fields["Spec"], NEW_CLUSTER_SETTINGS)
+    settings = parse_cluster_settings(fields["Spec"], NEW_CLUSTER_SETTINGS)
     pools = tuple(map(str.strip, fields["DefaultAddrPool"].texts())) or DOCKER_DEFAULT_POOL
     prefix = fields["SubnetSize"].number()
     settings = evolve(

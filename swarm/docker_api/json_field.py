@@ -39,7 +39,7 @@ class JsonField:
         """Return the value as a string, or "" if it is missing."""
         if self.value is None:
             return ""
-        if not isinstance(self.value, str) or not _is_unicode(self.value):
+        if not isinstance(self.value, str) or not _is_utf8_encodable(self.value):
             self._refuse_type("a string")
         return self.value
 
@@ -117,7 +117,7 @@ class JsonFields:
                 _find_innermost_field(json_field).refuse("this setting is not supported here")
 
 
-def _is_unicode(text: str) -> bool:
+def _is_utf8_encodable(text: str) -> bool:
     """Return True if a string can be encoded as UTF-8. JSON allows lone surrogates, which UTF-8 does not."""
     try:
         text.encode()

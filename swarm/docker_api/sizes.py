@@ -18,7 +18,7 @@ LIST_OBJECTS_MAX = MOUNTS_MAX
 """The maximum number of objects in any JSON list in a request, except the list of ports."""
 
 
-def has_too_many_values(body: bytes) -> bool:
+def has_too_many_json_values(body: bytes) -> bool:
     """Return True if a JSON text has so many values that parsing it may take too long."""
     return sum(map(body.count, (b",", b"[", b"{"))) > JSON_SEPARATORS_MAX
 

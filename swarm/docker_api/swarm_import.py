@@ -96,7 +96,7 @@ def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | 
     )
     hostnames = {node["ID"]: str(node["Description"]["Hostname"]) for node in swarm_state.nodes}
     running: dict[str, set[str]] = {}
-    for task in filter(is_task_live, swarm_state.tasks):
+    for task in filter(is_docker_task_live, swarm_state.tasks):
         node = task.get("NodeID", "")
         running.setdefault(task["ServiceID"], set()).add(hostnames.get(node, node))
     services = []
@@ -110,7 +110,7 @@ def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | 
     return services
 
 
-def is_task_live(task: Mapping[str, Any]) -> bool:
+def is_docker_task_live(task: Mapping[str, Any]) -> bool:
     """Return True if a Docker Swarm task is running or about to run."""
     return task["Status"]["State"] not in _TERMINAL_STATES
 

@@ -141,7 +141,7 @@ def expand_files(
     values, growth = build_template_values(workload), 0
     for use in templates:
         try:
-            data = _expand_content(contents[use], values, tables)
+            data = _expand_file_content(contents[use], values, tables)
             growth += len(data) - len(contents[use])
             if growth > FILES_GROWTH_BYTES_MAX:
                 raise TemplateLimitError(
@@ -154,7 +154,7 @@ def expand_files(
         yield use, data
 
 
-def _expand_content(data: bytes, values: Mapping[str, TemplateValue], tables: LookupTables) -> bytes:
+def _expand_file_content(data: bytes, values: Mapping[str, TemplateValue], tables: LookupTables) -> bytes:
     if data.count(b"{{") > FILE_PLACEHOLDERS_MAX:
         raise TemplateLimitError(f"the template has more than {FILE_PLACEHOLDERS_MAX} placeholders")
     return expand_template(_decode_text(data), values, tables).encode(errors="surrogateescape")

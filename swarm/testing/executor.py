@@ -259,7 +259,7 @@ class SimulatedLogStream:
     def __init__(self, machine: SimulatedMachine, task_id: TaskId, options: LogOptions) -> None:
         self._task = machine.tasks.get(task_id)
         self._options = options
-        lines = [line for line in self._task.lines if self._is_selected(line)] if self._task is not None else []
+        lines = [line for line in self._task.lines if self._is_stream_selected(line)] if self._task is not None else []
         if options.since is not None:
             lines = [line for line in lines if line.at >= options.since]
         if options.tail is not None:
@@ -276,7 +276,7 @@ class SimulatedLogStream:
             task = self._task
             if task is None or not self._options.follow:
                 raise StopAsyncIteration
-            self._lines += [line for line in task.lines[self._seen :] if self._is_selected(line)]
+            self._lines += [line for line in task.lines[self._seen :] if self._is_stream_selected(line)]
             self._seen = len(task.lines)
             if self._lines:
                 break
@@ -286,7 +286,7 @@ class SimulatedLogStream:
             await task.changed.wait()
         return self._lines.popleft()
 
-    def _is_selected(self, line: LogLine) -> bool:
+    def _is_stream_selected(self, line: LogLine) -> bool:
         return line.stream in self._options.streams
 
 

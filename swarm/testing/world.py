@@ -127,10 +127,12 @@ class World:
             name, SeededEntropy(f"{self.seed} {name}"), SimClock(epoch_s=self._epoch_s), self.generic
         )
         self.on_machine(machine)
-        node = self.nodes[name] = SimNode(machine, role, self.checkers, self.turns, on_locked=self._start_unlock)
+        node = self.nodes[name] = SimNode(
+            machine, role, self.checkers, self.turns, on_locked=self._start_manager_unlock
+        )
         return node
 
-    def _start_unlock(self, node: SimNode) -> None:
+    def _start_manager_unlock(self, node: SimNode) -> None:
         """Start a simulated operator who unlocks a manager that is waiting for its key."""
         self.start_soon(self.key_keepers.unlock_manager, node)
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from swarm.docker_api.cluster import CLUSTER_SETTINGS_SECTION as CLUSTER_FIELDS
-from swarm.docker_api.cluster import parse_root_ca, parse_settings
+from swarm.docker_api.cluster import parse_cluster_settings, parse_root_ca
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec, render_service_spec
 from swarm.docker_api.files import parse_file_spec
 from swarm.docker_api.init_join import parse_init_request, parse_join_request
@@ -214,7 +214,7 @@ OUTSIDE_CA = {"CAConfig": {"SigningCACert": "root", "ExternalCAs": [{"URL": "htt
 
 def parse_swarm_update(body: Any) -> object:
     """Parse a request body as `POST /swarm/update` does."""
-    return parse_settings(JsonField(body), ClusterSettings()), parse_root_ca(JsonField(body))
+    return parse_cluster_settings(JsonField(body), ClusterSettings()), parse_root_ca(JsonField(body))
 
 
 def parse_field_table(table: str, below: str = "") -> list[tuple[str, Any]]:
@@ -394,4 +394,4 @@ def test_out_of_range_number_stored_by_an_earlier_version_is_clamped() -> None:
     settings = ClusterSettings(raft=RaftSettings(old_snapshots=-1), root_changes=-1)
     sent = CLUSTER_FIELDS.show_fields(settings, NAMES)
     assert (sent["Raft"]["KeepOldSnapshots"], sent["CAConfig"].get("ForceRotate", 0)) == (0, 0)
-    assert parse_settings(JsonField(sent), settings) == settings
+    assert parse_cluster_settings(JsonField(sent), settings) == settings

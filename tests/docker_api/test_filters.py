@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from swarm.docker_api.filters import parse_any_filters, parse_until_filter
+from swarm.docker_api.filters import parse_filters_with_any_keys, parse_until_filter
 from swarm.model.ids import Instant
 from swarm.runtime.errors import SwarmError
 
@@ -29,7 +29,7 @@ NOW = Instant(1_798_000_000.0)
     ],
 )
 def test_network_name_filter_is_a_regular_expression(text: str, found: list[str]) -> None:
-    filters = parse_any_filters(f'{{"name":["{text}"]}}')
+    filters = parse_filters_with_any_keys(f'{{"name":["{text}"]}}')
     assert [name for name in ("net1", "net10", "mynet1", "net.x") if filters.matches_regex("name", name)] == found
 
 
@@ -39,7 +39,7 @@ def test_network_name_filter_is_a_regular_expression(text: str, found: list[str]
 def test_expensive_regular_expression_is_rejected_quickly(text: str) -> None:
     began = time.process_time()
     with pytest.raises(SwarmError, match="too complex"):
-        parse_any_filters(f'{{"name":["{text}"]}}').matches_regex("name", "a" * 63)
+        parse_filters_with_any_keys(f'{{"name":["{text}"]}}').matches_regex("name", "a" * 63)
     assert time.process_time() - began < 1
 
 
@@ -55,19 +55,19 @@ def test_expensive_regular_expression_is_rejected_quickly(text: str) -> None:
     ],
 )
 def test_until_is_a_time_or_an_age(text: str, at: float) -> None:
-    filters = parse_any_filters(f'{{"until":["{text}"]}}' if text else "{}")
+    filters = parse_filters_with_any_keys(f'{{"until":["{text}"]}}' if text else "{}")
     assert parse_until_filter(filters, NOW) == at
 
 
 @pytest.mark.parametrize("text", ["soon", "", "9" * 5000, "9" * 5000 + "h", "nan", "2026-13-01"])
 def test_invalid_until_filter_is_rejected(text: str) -> None:
     with pytest.raises(SwarmError, match="a duration like 24h"):
-        parse_until_filter(parse_any_filters(f'{{"until":["{text}"]}}'), NOW)
+        parse_until_filter(parse_filters_with_any_keys(f'{{"until":["{text}"]}}'), NOW)
 
 
 def test_multiple_until_values_are_rejected() -> None:
     with pytest.raises(SwarmError, match="only one value"):
-        parse_until_filter(parse_any_filters('{"until":["24h","48h"]}'), NOW)
+        parse_until_filter(parse_filters_with_any_keys('{"until":["24h","48h"]}'), NOW)
 
 
 @pytest.mark.parametrize(
@@ -83,14 +83,14 @@ def test_multiple_until_values_are_rejected() -> None:
 )
 def test_alternatives_are_limited_across_all_values(values: list[str]) -> None:
     with pytest.raises(SwarmError, match="too complex"):
-        parse_any_filters(json.dumps({"name": values})).matches_regex("name", "abc")
+        parse_filters_with_any_keys(json.dumps({"name": values})).matches_regex("name", "abc")
 
 
 def test_long_list_of_alternatives_is_accepted() -> None:
     names = "|".join(f"net{number}" for number in range(40))
-    assert parse_any_filters(json.dumps({"name": [names, f"^({names}).*$"]})).matches_regex("name", "net39")
+    assert parse_filters_with_any_keys(json.dumps({"name": [names, f"^({names}).*$"]})).matches_regex("name", "net39")
 
 
 def test_number_of_filter_values_is_limited() -> None:
     with pytest.raises(SwarmError, match="2002 values"):
-        parse_any_filters(json.dumps({"label": ["a"] * 1_001, "id": ["a"] * 1_001}))
+        parse_filters_with_any_keys(json.dumps({"label": ["a"] * 1_001, "id": ["a"] * 1_001}))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.docker_api.cluster import RequestedRootCa, parse_settings
+from swarm.docker_api.cluster import RequestedRootCa, parse_cluster_settings
 from swarm.docker_api.init_join import parse_init_request, parse_join_request
 from swarm.docker_api.json_field import JsonField
 from swarm.model.specs import ClusterSettings
@@ -108,7 +108,9 @@ def test_invalid_setting_for_a_new_cluster_is_rejected(body: object, why: str) -
 
 def test_update_without_labels_keeps_the_existing_labels() -> None:
     present = ClusterSettings(labels={"a": "b"})
-    assert [parse_settings(JsonField(sent), present).labels for sent in ({}, {"Labels": None}, {"Labels": {}})] == [
+    assert [
+        parse_cluster_settings(JsonField(sent), present).labels for sent in ({}, {"Labels": None}, {"Labels": {}})
+    ] == [
         {"a": "b"},
         {"a": "b"},
         {},

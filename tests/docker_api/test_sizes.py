@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
-from swarm.docker_api.sizes import has_too_many_values
+from swarm.docker_api.sizes import has_too_many_json_values
 from swarm.runtime.errors import SwarmError
 from tests.docker_api.fields.test_service import FULL, NAMES
 
@@ -31,5 +31,5 @@ def test_long_list_is_refused_before_conversion(container: dict[str, Any], messa
 
 
 def test_values_are_counted_before_parsing() -> None:
-    assert not has_too_many_values(json.dumps(FULL).encode())
-    assert has_too_many_values(json.dumps([""] * 200_000).encode())
+    assert not has_too_many_json_values(json.dumps(FULL).encode())
+    assert has_too_many_json_values(json.dumps([""] * 200_000).encode())

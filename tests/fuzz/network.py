@@ -14,10 +14,10 @@ from swarm.actors.networks import dns
 from swarm.ca import certificates as pki
 from swarm.ca.identity import PeerRole
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, TokenError, generate_token, parse_token
-from swarm.docker_api.cluster import parse_settings
+from swarm.docker_api.cluster import parse_cluster_settings
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.docker_api.files import parse_file_spec
-from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.docker_api.init_join import parse_init_request, parse_join_request
 from swarm.docker_api.json_field import JsonField
 from swarm.docker_api.network_json import parse_network_spec
@@ -212,7 +212,7 @@ DECODERS: Final = (
     )),
     Decoder("docker-service", _make_docker_decoder(lambda body: parse_service_spec(body, BLANK_SERVICE_SPEC, NAMES)),
         (SwarmError,), (_json(FULL),)),
-    Decoder("docker-settings", _make_docker_decoder(lambda body: parse_settings(JsonField(body), ClusterSettings())),
+    Decoder("docker-settings", _make_docker_decoder(lambda body: parse_cluster_settings(JsonField(body), ClusterSettings())),
         (SwarmError,), (
         _json({"Name": "default", "Dispatcher": {"HeartbeatPeriod": 5_000_000_000}, "CAConfig": {"NodeCertExpiry": 10**16}}),
     )),
@@ -230,7 +230,7 @@ DECODERS: Final = (
     Decoder("docker-join", _make_docker_decoder(lambda body: parse_join_request(body, _no_interface)), (SwarmError,), (
         _json({"ListenAddr": "[::]:1", "AdvertiseAddr": "[::1]:1", "RemoteAddrs": ["10.0.0.1:2377"], "JoinToken": "t"}),
     )),
-    Decoder("docker-filters", lambda data: parse_any_filters(data.decode("utf-8", "replace")), (SwarmError,), (
+    Decoder("docker-filters", lambda data: parse_filters_with_any_keys(data.decode("utf-8", "replace")), (SwarmError,), (
         _json({"label": ["a=b"], "name": {"x": True}}),
     )),
 )  # fmt: skip

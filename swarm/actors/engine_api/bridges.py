@@ -12,7 +12,7 @@ from attrs import evolve
 
 from swarm.actors.engine_api.engine import EngineBackend, EngineResponse
 from swarm.docker_api.bridges import Bridge, Bridges, translate_filters
-from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
 from swarm.http.values import Handler, HandlerResult, HttpRequest, Response, json_response, parse_json_response
 from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
@@ -94,7 +94,9 @@ class BridgeFinder:
         """Return the request target for the engine, with network filters translated to bridge names."""
         filters = request.get_query_value("filters")
         if "network" in filters:
-            translated = translate_filters(parse_any_filters(filters).values, await self.list_bridges(request))
+            translated = translate_filters(
+                parse_filters_with_any_keys(filters).values, await self.list_bridges(request)
+            )
             query = {**request.query, "filters": (json.dumps(translated),)}
             path = request.target.partition("?")[0]
             request = evolve(request, target=f"{path}?{urlencode(query, doseq=True)}")

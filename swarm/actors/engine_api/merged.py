@@ -21,7 +21,7 @@ from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import NO_ENGINE_REJECTION, EngineBackend, EngineResponse
 from swarm.docker_api.bridges import translate_event
 from swarm.docker_api.csi_volume_json import CLUSTER_VOLUME_SPEC_KEY
-from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
 from swarm.http.client import HttpClientError
 from swarm.http.values import (
@@ -112,7 +112,7 @@ class MergedResponseHandlers:
 
     async def _list_networks_on_worker(self, request: HttpRequest, cluster_result: HandlerResult) -> HandlerResult:
         """List the engine's networks on a worker. Filters on translated fields are applied here, not by the engine."""
-        filters = parse_any_filters(request.get_query_value("filters"))
+        filters = parse_filters_with_any_keys(request.get_query_value("filters"))
         others = {
             key: dict.fromkeys(values, True)
             for key, values in filters.values.items()
@@ -194,7 +194,7 @@ class MergedResponseHandlers:
         The engine removes a network unless it has all the labels in the `label!` filters. A client's `label!` filter
         therefore cannot be combined with the one that protects the bridges.
         """
-        filters = parse_any_filters(request.get_query_value("filters")).values
+        filters = parse_filters_with_any_keys(request.get_query_value("filters")).values
         engine_filters = {
             key: dict.fromkeys(values, True) for key, values in filters.items()
         }  # engines refuse mixed forms

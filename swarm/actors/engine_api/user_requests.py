@@ -19,7 +19,7 @@ from urllib.parse import quote, urlencode
 from attrs import evolve
 
 from swarm.actors.engine_api.versions import format_api_version
-from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.executors.exec import ExecSpec
 from swarm.http.values import JSON_CONTENT_TYPE, BufferedBody, Headers, HttpRequest
 from swarm.model.text.quote import quote_input
@@ -62,7 +62,7 @@ def _parse_ps_arguments(text: str) -> str:
 
 
 def _parse_filters(text: str) -> str:
-    values = parse_any_filters(text).values
+    values = parse_filters_with_any_keys(text).values
     return json.dumps({key: dict.fromkeys(terms, True) for key, terms in values.items()})
 
 

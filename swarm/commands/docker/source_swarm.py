@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.docker_api.swarm_import import DockerSwarmState, is_task_live
+from swarm.docker_api.swarm_import import DockerSwarmState, is_docker_task_live
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -54,7 +54,7 @@ class SourceSwarm:
     def _wait_until_stopped(self, id: str, timeout_s: float) -> None:
         until_s = monotonic_seconds() + timeout_s
         with self._open_engine_client() as client:
-            while any(map(is_task_live, client.tasks({"service": id}))):
+            while any(map(is_docker_task_live, client.tasks({"service": id}))):
                 if monotonic_seconds() > until_s:
                     raise SwarmError(
                         ErrorCode.TIMEOUT,

@@ -74,7 +74,7 @@ HEALTH_CHECK_SECTION = SectionConverter(
 )
 
 
-def _make_flag_option(option: str) -> OptionSubsetConverter:
+def _make_flag_converter(option: str) -> OptionSubsetConverter:
     """Return the converter for a mount option that is a boolean in JSON."""
     return OptionSubsetConverter(
         frozenset((option,)), bool, lambda json_field: [option] if json_field.boolean() else []
@@ -99,12 +99,12 @@ MOUNT_SECTION = SectionConverter(
                     lambda json_field: [json_field.text()] if json_field.text() else [],
                 ),
             ),
-            FieldMapping("NonRecursive", "options", _make_flag_option(BIND_NONRECURSIVE)),
-            FieldMapping("CreateMountpoint", "options", _make_flag_option(BIND_CREATE_SOURCE)),
+            FieldMapping("NonRecursive", "options", _make_flag_converter(BIND_NONRECURSIVE)),
+            FieldMapping("CreateMountpoint", "options", _make_flag_converter(BIND_CREATE_SOURCE)),
         ),
         nest_fields(
             "VolumeOptions",
-            FieldMapping("NoCopy", "options", _make_flag_option("nocopy")),
+            FieldMapping("NoCopy", "options", _make_flag_converter("nocopy")),
             FieldMapping("Subpath", "subpath", STRING_CONVERTER),
             FieldMapping("Labels", "labels", STRING_MAP_CONVERTER),
             nest_fields(
@@ -287,7 +287,7 @@ class RuntimeConverter:
                 fields["Image"].refuse(
                     "a process service cannot be changed to run a container image; create another service"
                 )
-            return _reuse_if_equal(CONTAINER_SECTION.read(json_field, current, names), current)
+            return _reuse_spec_if_equal(CONTAINER_SECTION.read(json_field, current, names), current)
         if not isinstance(current.runtime, ProcessSpec):
             current = evolve(current, runtime=ProcessSpec(()))
         # Only processes get here. They have a single command line, so `Command` and `Args` are joined.
@@ -295,10 +295,10 @@ class RuntimeConverter:
         rest = {
             key: value for key, value in json_field.value.items() if key.lower() not in ("image", "args", "command")
         }
-        return _reuse_if_equal(
+        return _reuse_spec_if_equal(
             PROCESS_SECTION.read(JsonField({**rest, "Command": command}, json_field.path), current, names), current
         )
 
 
-def _reuse_if_equal(new_spec: TaskSpec, current: TaskSpec) -> TaskSpec:
+def _reuse_spec_if_equal(new_spec: TaskSpec, current: TaskSpec) -> TaskSpec:
     return current if new_spec == current else new_spec

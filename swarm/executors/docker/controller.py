@@ -183,7 +183,7 @@ class DockerController:
         Raises `TaskExited` if the container had to be stopped. This happens when it becomes unhealthy, or when the
         container whose network it shares exits.
         """
-        container_info = (await self._get_observation()).found
+        container_info = (await self._observe_container_cached()).found
         if self._sidecar_target is None or not self._sidecar_target.is_task or container_info is None:
             return await self._wait_for_exit(enforce_health=True)
         outcome = await race(
@@ -200,7 +200,7 @@ class DockerController:
         stopped and treated as failed regardless of its exit code.
         """
         while True:
-            seen = await self._get_observation()
+            seen = await self._observe_container_cached()
             container_info = seen.found
             if container_info is None:
                 return Exit(None, "the container was removed outside of swarm")
@@ -214,7 +214,7 @@ class DockerController:
     @_redact_errors
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
-        container_info = (await self._get_observation()).found
+        container_info = (await self._observe_container_cached()).found
         if container_info is None or not is_running(container_info):
             return await self._wait_for_exit()
         await self._signal_container(container_info["Id"], container_info["Config"].get("StopSignal") or "SIGTERM")
@@ -241,7 +241,7 @@ class DockerController:
     async def remove(self) -> None:
         """Kill and remove the container and its anonymous volumes. Named volumes are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
-        container_info = (await self._get_observation()).found
+        container_info = (await self._observe_container_cached()).found
         if container_info is not None:
             await remove_container(self._engine, container_info["Id"], container_info["Config"]["Labels"])
         self._services.changes.notify(self._workload.task_id)
@@ -285,7 +285,7 @@ class DockerController:
     def _make_container_removed_error(self) -> ExecutorError:
         return ExecutorError(f"container {self._name} was removed outside of swarm")
 
-    async def _get_observation(self) -> ContainerObservation:
+    async def _observe_container_cached(self) -> ContainerObservation:
         """Return the cached observation of the container. If the container has changed since it was cached, inspect the
         container again.
         """

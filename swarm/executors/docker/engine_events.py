@@ -124,7 +124,7 @@ class EngineEventWatcher:
 
     def _read_events(self, stream: InterruptibleStream) -> None:
         """Read the stream until it ends or the canceled caller interrupts it. Runs in a worker thread."""
-        with closing(self._iter_callbacks(stream)) as callbacks:
+        with closing(self._iter_event_callbacks(stream)) as callbacks:
             while True:
                 with self._engine.translate_errors():
                     callback = next(callbacks, None)
@@ -132,7 +132,7 @@ class EngineEventWatcher:
                     return
                 trio.from_thread.run_sync(callback)
 
-    def _iter_callbacks(self, stream: InterruptibleStream) -> Generator[Callable[[], None], None, None]:
+    def _iter_event_callbacks(self, stream: InterruptibleStream) -> Generator[Callable[[], None], None, None]:
         """Yield the callbacks to run in the trio thread. The first callback reconciles the container list, and each
         later callback handles one event. The list is requested after the stream has opened, so no change is missed.
         """

@@ -48,7 +48,7 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
     try:
         await workload.authorize_image(workload.task_id, tuple(names))
     except ExecutorError:
-        if not await _is_in_registry(engine, image_info):
+        if not await _is_image_in_registry(engine, image_info):
             raise
 
 
@@ -76,7 +76,7 @@ def _was_image_pulled(image_info: Mapping[str, Any]) -> bool:
     return any(not name.endswith(f"@{image_info['Id']}") for name in _list_registry_digests(image_info))
 
 
-async def _is_in_registry(engine: Engine, image_info: Mapping[str, Any]) -> bool:
+async def _is_image_in_registry(engine: Engine, image_info: Mapping[str, Any]) -> bool:
     """Return True if the image's registry has the image's digest. This query is needed only when the engine uses the
     containerd image store.
     """

@@ -103,7 +103,7 @@ def mark_in_order(
         timestamp = max([timestamp, *(usage.modified_at for usage in sizes.values())])
         new: dict[Stream, list[TimeMark]] = {stream: [] for stream in Stream}
         ends = {
-            stream: _find_write_ends(
+            stream: _find_write_end_offsets(
                 layout.get_output_path(stream), last[stream].offset, usage.size_bytes, turns.count(stream)
             )
             for stream, usage in sizes.items()
@@ -121,7 +121,7 @@ def mark_in_order(
     return unmarked
 
 
-def _find_write_ends(path: str, start: int, end: int, write_count: int) -> deque[int]:
+def _find_write_end_offsets(path: str, start: int, end: int, write_count: int) -> deque[int]:
     """Split the byte range into at most `write_count` writes at line boundaries, and return their end offsets. The
     result is empty if nothing was written or the file was truncated.
     """

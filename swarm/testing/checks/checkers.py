@@ -367,7 +367,7 @@ class Checkers:
         Later entries and all Raft terms are discarded. The backup must hold every object as it was at `index`. All of
         those objects must be restored, except the managers and their tasks.
         """
-        then = self._get_objects_at(index)
+        then = self._get_objects_at_index(index)
         saved, self.store = Store(), Store()
         saved.replace(await decode_snapshot([body]), Version(index))
         self.store.replace(await decode_snapshot(snapshot.chunks), Version(snapshot.meta.index))
@@ -401,7 +401,7 @@ class Checkers:
         for listener in self.on_restore:
             listener(index)
 
-    def _get_objects_at(self, index: int) -> ObjectsByKey:
+    def _get_objects_at_index(self, index: int) -> ObjectsByKey:
         """Return every object as it was after the entry at `index`."""
         objects: ObjectsByKey = {}
         for number, changes in self._touched.items():

@@ -63,11 +63,11 @@ def _is_persisted_on_majority(membership: Any, disks: Mapping[int, SimMachine], 
     counted too, because it may have had the entry.
     """
     voters = [member.raft_id for member in membership.members if not member.learner]
-    having = [voter for voter in voters if voter not in disks or _has_entry(disks[voter].log, index, term)]
+    having = [voter for voter in voters if voter not in disks or _has_log_entry(disks[voter].log, index, term)]
     return 2 * len(having) > len(voters)
 
 
-def _has_entry(disk: MemoryLogStore, index: int, term: int) -> bool:
+def _has_log_entry(disk: MemoryLogStore, index: int, term: int) -> bool:
     if disk.is_erased or (disk.snapshot is not None and disk.snapshot.meta.index >= index):
         return True
     position = index - disk.entries[0].index if disk.entries else -1

@@ -120,7 +120,7 @@ def find_linearizability_violation(
         if operation.result is not OperationResult.FAIL:
             registers[operation.register].append(operation)
     for register in sorted(registers):
-        violation = _check_register(registers[register], initial)
+        violation = _find_register_violation(registers[register], initial)
         if violation is not None:
             return violation
     return None
@@ -170,7 +170,7 @@ def _record_observed_value(seen: dict[str | None, float], operation: Operation) 
 
 
 # --- the search ----------------------------------------------------------------------------------------------------
-def _check_register(operations: Sequence[Operation], initial: str | None) -> LinearizabilityViolation | None:
+def _find_register_violation(operations: Sequence[Operation], initial: str | None) -> LinearizabilityViolation | None:
     ordered = sorted(_resolve_unknown_outcomes(operations, initial), key=lambda item: (item.start, item.end))
     return _LinearizationSearch(ordered).run(initial)
 
@@ -202,7 +202,7 @@ class _LinearizationSearch:
         """Search for a valid order of all successful operations. Return None if one exists, otherwise the violation."""
         start = _SearchState(0, 0, initial)
         tried = {start}
-        stack = [(self._list_next_steps(start), 0)]
+        stack = [(self._list_transitions(start), 0)]
         steps = done = 0
         while done < self._certain:
             steps += 1
@@ -227,10 +227,10 @@ class _LinearizationSearch:
             tried.add(following)
             self._path.append(self._ordered[index])
             done += self._ordered[index].result is OperationResult.OK
-            stack.append((self._list_next_steps(following), index))
+            stack.append((self._list_transitions(following), index))
         return None
 
-    def _list_next_steps(self, state: _SearchState) -> list[tuple[int, _SearchState]]:
+    def _list_transitions(self, state: _SearchState) -> list[tuple[int, _SearchState]]:
         """Return the possible next operations with their resulting states, best choice last.
 
         A read that matches the current value is returned as the only choice, since it changes nothing.

@@ -60,7 +60,7 @@ class MaintenanceRules:
         if isinstance(before, Task) and isinstance(after, Task):
             self._check_eviction(before, after)
         elif isinstance(before, Service) and isinstance(after, Service):
-            self._check_at_most_one_is_kept(before, after)
+            self._check_at_most_one_removal(before, after)
         elif isinstance(after, Volume):
             self._check_replicas_are_released(before, after)
             rule, is_at_rest = after.copies.rule, after.move is None and after.verification is None
@@ -75,7 +75,7 @@ class MaintenanceRules:
         elif isinstance(before, Volume):
             self._automatic_since.pop(before.name, None)
 
-    def _check_at_most_one_is_kept(self, before: Service, after: Service) -> None:
+    def _check_at_most_one_removal(self, before: Service, after: Service) -> None:
         if not before.spec.at_most_one or after.spec.at_most_one:
             return
         for name in find_owned_volumes(after.spec):

@@ -34,7 +34,7 @@ class MembershipRules:
             self._committed.setdefault(newest_index, log.membership)
         if self._snapshots.get(run) != log.snapshot.index:
             self._snapshots[run] = log.snapshot.index
-            if log.snapshot.membership != self._get_membership_at(log.snapshot.index, log.snapshot.membership):
+            if log.snapshot.membership != self._get_membership_at_index(log.snapshot.index, log.snapshot.membership):
                 return (
                     f"has a snapshot at index {log.snapshot.index} whose membership differs from the membership committed "
                     "at that index"
@@ -50,7 +50,7 @@ class MembershipRules:
             return f"changed the membership at index {newest_index} before committing any entry in term {core.term}"
         return ""
 
-    def _get_membership_at(self, index: int, default: Any) -> Any:
+    def _get_membership_at_index(self, index: int, default: Any) -> Any:
         indexes = sorted(self._committed)
         position = bisect_right(indexes, index)
         return self._committed[indexes[position - 1]] if position else default

@@ -79,9 +79,9 @@ class SlotRules:
                 continue
             if not TaskState.ASSIGNED <= other.status.state <= TaskState.RUNNING:
                 continue
-            if self._may_replace_early(store, other, (spec, service.spec)):
+            if self._may_replace_task_early(store, other, (spec, service.spec)):
                 self._left.add(other.id)
-            if may_run and not self._may_overlap(store, service, task, other):
+            if may_run and not self._may_tasks_overlap(store, service, task, other):
                 yield (
                     f"slot {task.slot} of {service.spec.name}: task {task.id} was allowed to run while task "
                     f"{other.id} is {other.status.state.name} (desired {other.desired.name}), and no "
@@ -103,7 +103,7 @@ class SlotRules:
         is_crammed = describe_overcommit(store, node) or exceeds_max_replicas(store, task)
         suits = meets_constraints(node, service.spec.task.placement.constraints) and not is_crammed
         is_silent = spec.task.runtime_kind in node.description.silent
-        if not suits or is_silent or self._may_replace_early(store, task, (spec, service.spec)):
+        if not suits or is_silent or self._may_replace_task_early(store, task, (spec, service.spec)):
             self._left.add(task.id)
 
     def check_start(self, store: Store, started: SimulatedTask) -> Iterator[str]:
@@ -121,7 +121,7 @@ class SlotRules:
             return
         for running in others:
             other = store.task(running.workload.task_id)
-            if other is not None and not self._may_overlap(store, service, task, other):
+            if other is not None and not self._may_tasks_overlap(store, service, task, other):
                 yield (
                     f"slot {task.slot} of {service.spec.name}: task {task.id} was started while task "
                     f"{other.id} is still running; the store lists the latter as {other.status.state.name} "
@@ -136,7 +136,7 @@ class SlotRules:
         for slot_key, tasks in self._running.items():
             self._running[slot_key] = [running for running in tasks if running.workload.task_id in running_ids]
 
-    def _may_overlap(self, store: Store, service: Service, task: Task, other_task: Task) -> bool:
+    def _may_tasks_overlap(self, store: Store, service: Service, task: Task, other_task: Task) -> bool:
         """Return True if a documented exception allows a task to run alongside another task in its slot."""
         unleased = [
             candidate
@@ -156,7 +156,7 @@ class SlotRules:
         # A new task waits only a limited time for the old one to stop.
         return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other_task))
 
-    def _may_replace_early(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
+    def _may_replace_task_early(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
         """Return True if a task may be replaced before it has stopped.
 
         Early replacement is allowed if the task is being rebalanced, or if its node is lost or drained, or was until a

@@ -222,10 +222,14 @@ class MemoryTunnels:
         """Return the addresses that a frame can reach."""
         await trio.lowlevel.checkpoint()
         return frozenset(
-            [address for address in addresses if not self.explain_rejection(address) and self._can_reach(address)]
+            [
+                address
+                for address in addresses
+                if not self.explain_rejection(address) and self._can_reach_address(address)
+            ]
         )
 
-    def _can_reach(self, address: str) -> bool:
+    def _can_reach_address(self, address: str) -> bool:
         receiver = self.wire.find_device(self.get_key_pair(address)[1])
         return receiver is not None and self.wire.carries(self.host, receiver.machine.host)
 

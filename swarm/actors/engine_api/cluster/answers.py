@@ -13,7 +13,7 @@ import trio
 from attrs import evolve
 
 from swarm.actors.render_fallback import render_or_fall_back
-from swarm.docker_api.sizes import JSON_SEPARATORS_MAX, has_too_many_values
+from swarm.docker_api.sizes import JSON_SEPARATORS_MAX, has_too_many_json_values
 from swarm.http.values import (
     BODY_BYTES_MAX,
     JSON_CONTENT_TYPE,
@@ -137,7 +137,7 @@ def wrap_json_handler(handler: Callable[[HttpRequest, Any], Awaitable[HandlerRes
             return HttpRejection(
                 400, f"unsupported Content-Type header ({truncate_input(kind)}): must be '{JSON_CONTENT_TYPE}'"
             )
-        if has_too_many_values(body):
+        if has_too_many_json_values(body):
             return HttpRejection(
                 400,
                 f"the request body contains too many JSON values (more than {JSON_SEPARATORS_MAX} commas and brackets)",

@@ -9,7 +9,7 @@ from swarm.actors.engine_api.cluster.reads import ClusterHandlers
 from swarm.actors.engine_api.cluster.writes import NO_CONTENT_RESPONSE
 from swarm.actors.engine_api.refusals import prefix_docker_error
 from swarm.docker_api.csi_volume_json import parse_volume_availability, parse_volume_spec, render_volume
-from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.docker_api.json_field import JsonField
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRequest, Response, json_response
@@ -43,7 +43,7 @@ class CsiVolumeHandlers(ClusterHandlers):
 
     async def list_volumes(self, request: HttpRequest) -> HandlerResult:
         """List the CSI volumes that match the filters."""
-        filters = parse_any_filters(request.get_query_value("filters"))
+        filters = parse_filters_with_any_keys(request.get_query_value("filters"))
         volumes = [
             volume
             for volume in (await self._cluster.view()).volumes.of_drivers.all()

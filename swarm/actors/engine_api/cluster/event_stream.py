@@ -15,7 +15,7 @@ from swarm.actors.engine_api.cluster.answers import parse_time_parameter
 from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.cluster.visible import VisibleView
 from swarm.docker_api.event_json import PAST_EVENTS_MAX, ApiEvent, convert_events
-from swarm.docker_api.filters import Filters, parse_any_filters
+from swarm.docker_api.filters import Filters, parse_filters_with_any_keys
 from swarm.docker_api.service_json import encode_compact_json
 from swarm.http.values import JSON_CONTENT_TYPE, HandlerResult, HttpRequest, Response
 from swarm.model.ids import Instant
@@ -26,7 +26,7 @@ from swarm.runtime.errors import SwarmError
 
 async def stream_events(cluster: ClusterClient, request: HttpRequest) -> HandlerResult:
     """Stream past events from `since`, if given, and then new events until the client disconnects or `until` is reached."""
-    filters = parse_any_filters(request.get_query_value("filters"))
+    filters = parse_filters_with_any_keys(request.get_query_value("filters"))
     since, until = parse_time_parameter(request, "since"), parse_time_parameter(request, "until")
     view: object = await cluster.view()  # fails on a worker, before the response starts
     user = view.user if isinstance(view, VisibleView) else None  # the connection is closed if their permissions change

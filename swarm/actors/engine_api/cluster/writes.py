@@ -17,7 +17,7 @@ from swarm.actors.engine_api.cluster.answers import (
 from swarm.actors.engine_api.cluster.client import NOT_A_MANAGER_MESSAGE, ClusterClient
 from swarm.actors.engine_api.cluster.reads import ClusterHandlers
 from swarm.actors.engine_api.refusals import NO_SWARM_REJECTION, prefix_docker_error
-from swarm.docker_api.cluster import RequestedRootCa, parse_root_ca, parse_settings
+from swarm.docker_api.cluster import RequestedRootCa, parse_cluster_settings, parse_root_ca
 from swarm.docker_api.files import parse_file_spec
 from swarm.docker_api.filters import parse_filters, parse_until_filter
 from swarm.docker_api.init_join import parse_force_new_cluster_request
@@ -166,7 +166,7 @@ class WriteHandlers(ClusterHandlers):
         cluster = require_cluster(await self._cluster.view())
         sent, version = JsonField(body), parse_version_parameter(request, "swarm")
         await _apply_cluster_changes(
-            self._cluster, cluster, parse_settings(sent, cluster.settings), parse_root_ca(sent), version
+            self._cluster, cluster, parse_cluster_settings(sent, cluster.settings), parse_root_ca(sent), version
         )
         for role in Role:
             if parse_bool_parameter(request, f"rotate{role.name.capitalize()}Token"):

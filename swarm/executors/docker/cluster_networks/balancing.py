@@ -62,7 +62,9 @@ class VirtualIpBalancer:
                 if applied is None or applied.services:
                     await self._remove_tables(place)
             elif (
-                applied is None or not applied.services or not await self._apply_diff(place, applied.services, services)
+                applied is None
+                or not applied.services
+                or not await self._apply_vip_changes(place, applied.services, services)
             ):
                 await self._create_tables(place, services)
             former = set() if applied is None else _collect_task_addresses(applied.services)
@@ -161,7 +163,9 @@ class VirtualIpBalancer:
         self._initial_sizes[network.number] = await self._links.get_table_sizes(_list_nft_tables(network))
         await self._links.add_ipv6_vips(bridge, _filter_ipv6_vips(services))
 
-    async def _apply_diff(self, network: NodeNetwork, old_services: VipBackends, new_services: VipBackends) -> bool:
+    async def _apply_vip_changes(
+        self, network: NodeNetwork, old_services: VipBackends, new_services: VipBackends
+    ) -> bool:
         """Update only the elements that differ between `old_services` and `new_services`. Return True on success."""
         old = {address: tasks for address, tasks in old_services.items() if new_services.get(address) != tasks}
         new = {address: tasks for address, tasks in new_services.items() if old_services.get(address) != tasks}

@@ -123,7 +123,7 @@ class DockerNetworks:
             return ENGINE_REMOTE_REASON
         try:
             devices = await self._links.list_devices()
-            await self._probe_host()
+            await self._probe_host_support()
         except LinkError as error:
             return str(error)
         networks = await self._engine.poll("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
@@ -136,7 +136,7 @@ class DockerNetworks:
             return ENGINE_PODMAN_REASON if "Podman" in str(version.get("Components")) else ENGINE_OWN_NETWORK_REASON
         return ENGINE_OWN_NETWORK_REASON if await self._links.is_in_other_namespace(self._engine.address) else ""
 
-    async def _probe_host(self) -> None:
+    async def _probe_host_support(self) -> None:
         """Check that the host supports the tunnel device and nftables rules that a cluster network needs. If `nft` is
         not installed, the rules are not checked, and networks have no isolation rules or virtual IPs.
         """

@@ -56,7 +56,7 @@ class StandaloneContainerTracker:
         except ExecutorError:
             self._ports = None  # forces the next call to retry
             return
-        if (reported := tuple(_truncate_to_limits(containers))) != self.known:
+        if (reported := tuple(_truncate_container_list(containers))) != self.known:
             self.known = reported
             self.changed()
 
@@ -72,7 +72,7 @@ class StandaloneContainerTracker:
         return containers
 
 
-def _truncate_to_limits(containers: Iterable[StandaloneContainer]) -> Iterator[StandaloneContainer]:
+def _truncate_container_list(containers: Iterable[StandaloneContainer]) -> Iterator[StandaloneContainer]:
     """Yield the containers in sorted order, stopping at the count and size limits of a node description."""
     size = 0
     for guest in sorted(containers, key=lambda guest: (guest.network, guest.id))[:STANDALONE_CONTAINERS_MAX]:
