@@ -127,7 +127,7 @@ class TransferProcess:
         try:
             while await self._run_process(started, listeners):
                 log.debug("the transfer process is idle and has exited")
-                await self._wait_for_demand(listeners)
+                await self._wait_for_request_or_connection(listeners)
         finally:
             self._wake_requested = None
             for listener in listeners:
@@ -161,7 +161,7 @@ class TransferProcess:
                     pending.done.set()
                 self._pending.clear()
 
-    async def _wait_for_demand(self, listeners: Sequence[trio.SocketListener]) -> None:
+    async def _wait_for_request_or_connection(self, listeners: Sequence[trio.SocketListener]) -> None:
         """Wait for a request, or for a connection from another node. The connection stays in the listen queue."""
         wake_requested = self._wake_requested
         assert wake_requested is not None, "the transfer process must be asleep"

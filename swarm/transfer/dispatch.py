@@ -91,12 +91,14 @@ class RequestDispatcher:
                 digest = await self._engine.resolve_digest(request.image, request.username, request.password)
                 return assert_result_type(request, api.ResolvedDigest(digest))
             case api.MarkImagesUsed():
-                images.mark_used(request.digests)
+                images.mark_images_used(request.digests)
                 return assert_result_type(request, Done())
             case api.ReleaseImage():
                 return assert_result_type(request, api.ImageRemoval(await images.release(request.digest)))
             case api.ListUnusedImages():
-                return assert_result_type(request, api.UnusedLocalImages(tuple(await images.list_unused())))
+                return assert_result_type(
+                    request, api.UnusedLocalImages(tuple(await images.list_unused_local_images()))
+                )
             case api.RemoveUnusedImage():
                 return assert_result_type(
                     request, api.ImageRemoval(await self._engine.remove_unused_image(request.image))

@@ -122,7 +122,7 @@ async def serve_daemon(
 async def _expire_blobs(blobs: BlobStore) -> None:
     while True:
         await trio.sleep(IDLE_CHECK_INTERVAL_S)
-        blobs.drop_unused(0 if is_disk_full(str(blobs.folder)) else BLOB_TTL_S)
+        blobs.drop_unused_blobs(0 if is_disk_full(str(blobs.folder)) else BLOB_TTL_S)
 
 
 def _receive_sockets() -> tuple[trio.SocketStream, list[trio.SocketListener]]:

@@ -18,7 +18,7 @@ from swarm.ports.network.free_ports import free_port
 from swarm.ports.network.pings import probe_packet_sizes, probe_tcp_port
 from swarm.ports.system.checkup import collect_machine_facts
 from swarm.ports.system.kernel_tables import (
-    find_wrong_sysctls,
+    find_misconfigured_sysctls,
     has_routing_mesh_device,
     list_joined_networks,
     read_kernel_tables,
@@ -91,16 +91,16 @@ def test_connection_list_is_not_read_when_sockets_are_few(tmp_path: Path) -> Non
 def test_sysctls_are_checked_only_if_container_devices_exist(tmp_path: Path) -> None:
     files = {"sys/net/ipv4/ip_forward": "0\n", "sys/net/ipv4/conf/all/rp_filter": "1\n"}
     root = proc(tmp_path, files)
-    assert find_wrong_sysctls(root) == () and not has_routing_mesh_device(root)
+    assert find_misconfigured_sysctls(root) == () and not has_routing_mesh_device(root)
     proc(root, {f"sys/net/ipv4/conf/{MESH_DEVICE_NAME}/rp_filter": "0\n"})
     proc(root, {f"sys/net/ipv4/conf/{name}/rp_filter": "0\n" for name in ("swarm-7", "swarm4-7", "swarm6-12")})
     assert has_routing_mesh_device(root) and list_joined_networks(root) == (7, 12)
-    assert find_wrong_sysctls(root) == (
+    assert find_misconfigured_sysctls(root) == (
         KernelSetting("net.ipv4.ip_forward", "0", "1"),
         KernelSetting(f"net.ipv4.conf.{MESH_DEVICE_NAME}.rp_filter", "1", "2"),
     )
     proc(root, {"sys/net/ipv4/ip_forward": "1\n", f"sys/net/ipv4/conf/{MESH_DEVICE_NAME}/rp_filter": "2\n"})
-    assert find_wrong_sysctls(root) == ()
+    assert find_misconfigured_sysctls(root) == ()
 
 
 async def test_connection_probe_reports_failure_reason() -> None:

@@ -165,7 +165,7 @@ async def serve_cluster_api(
     """
     file = node.file
     socket_configs = choose_host_socket(node.state, file.docker_socket, file.docker_group)
-    if socket_configs and file.serves_containers:
+    if socket_configs and file.serves_docker_api_to_containers:
         socket_configs += (SocketConfig(str(node.state.path(CONTAINERS_SOCKET)), in_containers=True),)
 
     def get_swarm_state() -> str:

@@ -47,7 +47,7 @@ async def establish_identity(
             "surviving manager",
         )
     if stored_file is None:
-        state.require_new()
+        state.require_no_leftover_state()
         settings = _build_settings(config, ports)
         if config.join is None and config.signers:
             ask = make_external_ca_post(lambda: Credentials(b"", b"", b""))

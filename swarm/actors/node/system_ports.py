@@ -157,7 +157,7 @@ class SystemPorts:
         """Open the executors that the node is configured with."""
         self._env = strip_own_docker_host(self._env, [file.docker_socket])
         socket = str(state.path(CONTAINERS_SOCKET))
-        if not file.serves_containers or len(os.fsencode(socket)) > SOCKET_PATH_BYTES_MAX:
+        if not file.serves_docker_api_to_containers or len(os.fsencode(socket)) > SOCKET_PATH_BYTES_MAX:
             socket = ""
         names = file.executors or (AUTO_EXECUTOR_NAME,)
         return self._open_executors(names, str(state.path("tasks")), file, must_answer=False, docker_socket=socket)

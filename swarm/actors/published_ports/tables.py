@@ -105,7 +105,7 @@ class MeshNftState:
             if stale_flow_targets:
                 await self._plane.delete_flows(stale_flow_targets)
         except MeshOwnedByOtherNode:
-            if topology is None or not topology.may_share_host:
+            if topology is None or not topology.may_have_colocated_nodes:
                 raise
             return False
         return True

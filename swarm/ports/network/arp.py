@@ -34,13 +34,15 @@ def get_ipv4_interface(device: str) -> IPv4Interface | None:
     """Return a device's first IPv4 address and its network, or None if it has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            address, mask = (_ioctl_address(probe, request_code, device) for request_code in (_ADDRESS, _MASK))
+            address, mask = (
+                _query_interface_address(probe, request_code, device) for request_code in (_ADDRESS, _MASK)
+            )
         except OSError:
             return None
     return IPv4Interface(f"{address}/{mask}")
 
 
-def _ioctl_address(probe: socket.socket, request_code: int, device: str) -> str:
+def _query_interface_address(probe: socket.socket, request_code: int, device: str) -> str:
     return socket.inet_ntoa(fcntl.ioctl(probe, request_code, struct.pack("256s", device.encode()))[20:24])
 
 

@@ -37,7 +37,7 @@ class MeshTopology:
         return frozenset([self.me, *(number for number, host in self.hosts.items() if host == own_host)])
 
     @property
-    def may_share_host(self) -> bool:
+    def may_have_colocated_nodes(self) -> bool:
         """True if this cluster has other nodes on this host, or if that is not known yet."""
         return self.me not in self.hosts or len(self.local_nodes) > 1
 

@@ -19,7 +19,7 @@ from swarm.ports.storage import disk
 
 _SETTINGS_TABLE = "swarm-machine"
 _SYSCTLS = {"forwarding": "net/ipv4/ip_forward", "localnet": "net/ipv4/conf/all/route_localnet"}
-_DROP_FOREIGN_RULE = 'meta iifkind != "bridge" ct state new ct status & dnat == 0 drop;'
+_DROP_UNRELATED_FORWARDING_RULE = 'meta iifkind != "bridge" ct state new ct status & dnat == 0 drop;'
 
 
 async def read_originally_disabled_settings() -> frozenset[str]:
@@ -78,7 +78,8 @@ def build_settings_table(disabled_settings: Collection[str]) -> str:
     """Return the nft commands that replace the `swarm-machine` table, or delete it if no setting needs restoring."""
     rule = "{ type filter hook forward priority filter - 20; %s }"
     chains = "".join(
-        f"chain {name} {rule % (_DROP_FOREIGN_RULE if name == 'forwarding' else '')}\n" for name in disabled_settings
+        f"chain {name} {rule % (_DROP_UNRELATED_FORWARDING_RULE if name == 'forwarding' else '')}\n"
+        for name in disabled_settings
     )
     definition = f"table ip {_SETTINGS_TABLE} {{\n{chains}}}\n" if disabled_settings else ""
     return f"add table ip {_SETTINGS_TABLE}\ndelete table ip {_SETTINGS_TABLE}\n{definition}"

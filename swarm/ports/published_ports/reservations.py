@@ -60,7 +60,7 @@ class HostPortReservations:
         if port == DNS_PORT:
             try:
                 with translate_parse_errors(f"the kernel's list of {protocol} sockets"):
-                    return os.strerror(errno.EADDRINUSE) if _has_name_server(protocol) else ""
+                    return os.strerror(errno.EADDRINUSE) if _has_other_dns_server(protocol) else ""
             except LinkError as error:
                 return str(error)
         try:
@@ -89,7 +89,7 @@ def _bind_port(protocol_port: ProtocolPort, reuse_address: bool) -> socket.socke
     return bound
 
 
-def _has_name_server(protocol: str) -> bool:
+def _has_other_dns_server(protocol: str) -> bool:
     """Return True if another DNS server is listening on this host's port 53. The systemd resolver and the cluster's own
     DNS servers for containers are not counted.
     """

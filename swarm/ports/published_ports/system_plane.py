@@ -122,7 +122,7 @@ class SystemDataPlane:
                 await self.delete_flows(stale_targets)
             self._ports = _list_port_keys(content)
             await self._open_firewalls()
-            await self._relay_ipv6()
+            await self._update_ipv6_relay()
 
     async def update_topology(self, topology: MeshTopology) -> None:
         async with self._update_lock:
@@ -136,7 +136,7 @@ class SystemDataPlane:
             if _list_port_keys(old_content) != _list_port_keys(new_content):
                 self._ports = self._ports - _list_port_keys(old_content) | _list_port_keys(new_content)
                 await self._open_firewalls()
-            await self._relay_ipv6()
+            await self._update_ipv6_relay()
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
         try:
@@ -197,7 +197,7 @@ class SystemDataPlane:
                         or not await machine_settings.are_settings_enabled()
                     ):
                         return False
-            await self._relay_ipv6()
+            await self._update_ipv6_relay()
             return True
 
     async def tear_down(self) -> None:
@@ -243,7 +243,7 @@ class SystemDataPlane:
             log.warning("other firewalls on this host may block access to published ports: %s", problem)
         self._firewall_error = problem
 
-    async def _relay_ipv6(self) -> None:
+    async def _update_ipv6_relay(self) -> None:
         """Forward IPv6 clients to this node's own IPv4 ports, since tasks have only IPv4 addresses. An IPv6 port that
         another program already uses is skipped.
         """

@@ -48,10 +48,10 @@ class NftTableWatcher:
                 if error.errno == errno.ENOBUFS:
                     return
                 raise
-            if self._has_removal(data):
+            if self._contains_table_deletion(data):
                 return
 
-    def _has_removal(self, data: bytes) -> bool:
+    def _contains_table_deletion(self, data: bytes) -> bool:
         return any(
             message.kind == _NFT_MSG_DELTABLE
             and parse_attributes(message.body).get(_TABLE_NAME_ATTRIBUTE) in self._names

@@ -254,7 +254,7 @@ class BlobStore:
         blob.depth, blob.is_whole = 0, True
         self._blobs[digest] = blob
 
-    def drop_unused(self, unused_s: float) -> int:
+    def drop_unused_blobs(self, unused_s: float) -> int:
         """Delete abandoned uploads, and complete or failed blobs that have been unused for `unused_s`. Return the size
         of the deleted blobs.
         """

@@ -82,7 +82,7 @@ class NodeFile:
     """The kinds of host privileges that this node denies to all tasks."""
 
     @property
-    def serves_containers(self) -> bool:
+    def serves_docker_api_to_containers(self) -> bool:
         """Whether containers that mount the Docker socket get this node's Docker API socket instead of the engine's socket."""
         return self.docker_socket != DOCKER_SOCKET_DISABLED and self.docker_mounts != ENGINE_MOUNTS
 

@@ -121,7 +121,7 @@ class StateDir:
                 "directory with --state-dir",
             )
 
-    def require_new(self) -> None:
+    def require_no_leftover_state(self) -> None:
         """Raise PRECONDITION if the directory holds a node's state but no `node.json`. Bootstrapping or joining a
         cluster would then overwrite that node's key.
         """

@@ -14,7 +14,7 @@ from swarm.ports.network.netlink import NFPROTO_INET, has_table
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage import disk
 from swarm.ports.system.kernel_tables import (
-    find_wrong_sysctls,
+    find_misconfigured_sysctls,
     has_routing_mesh_device,
     list_joined_networks,
     read_kernel_tables,
@@ -50,7 +50,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         flush_s=flush_s,
         disk_problem=problem,
         tables=read_kernel_tables(),
-        settings=find_wrong_sysctls(),
+        settings=find_misconfigured_sysctls(),
         has_mesh=has_routing_mesh_device(),
         networks=list_joined_networks(),
         missing=tuple(tool for tool in NETWORK_TOOL_PACKAGES if find_tool(tool) is None),

@@ -134,7 +134,7 @@ def list_joined_networks(root: Path = Path("/proc")) -> tuple[int, ...]:
     return tuple(sorted(int(number) for number in (name[7:] for name in names) if number.isdecimal()))
 
 
-def find_wrong_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
+def find_misconfigured_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
     """Return the sysctls whose current values block traffic for overlay networks and published ports. The result is
     empty if the host has no network devices for either.
     """

@@ -184,13 +184,13 @@ async def terminate_session(leader: ProcessId) -> None:
     if not is_alive(leader):
         return
     for number in (signal.SIGHUP, signal.SIGCONT):  # a stopped process only handles SIGHUP once it is continued
-        _signal_all(_list_session_processes(leader.pid), number)
+        _signal_processes(_list_session_processes(leader.pid), number)
     with trio.move_on_after(HANGUP_GRACE_S):
         while _list_session_processes(leader.pid):  # noqa: ASYNC110 - nothing tells when a session is empty
             await trio.sleep(POLL_INTERVAL_S)
         return
     killed = _list_session_processes(leader.pid)
-    _signal_all(killed, signal.SIGKILL)
+    _signal_processes(killed, signal.SIGKILL)
     with trio.move_on_after(HANGUP_GRACE_S):
         for process in (leader, *killed):  # on a busy host, the other processes may outlive the leader
             await wait_for_exit(process)
@@ -200,7 +200,7 @@ def _list_session_processes(session: int) -> list[ProcessId]:
     return [process.id for process in iter_processes() if process.session == session]
 
 
-def _signal_all(members: Iterable[ProcessId], signal_number: int) -> None:
+def _signal_processes(members: Iterable[ProcessId], signal_number: int) -> None:
     for process in members:
         signal_process(process, signal_number)
 

@@ -51,7 +51,7 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
     much data fits (for example, because of compression). If the receiver has no complete copy pass, its directory is
     emptied first, as the next pass would do anyway.
     """
-    if not _is_non_compressing(receiver.root):
+    if not _is_on_non_compressing_fs(receiver.root):
         return None
     if not receiver.number:
         tree_files.clear_directory(receiver.root)
@@ -62,7 +62,7 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
     )  # no blocks means no size limit
 
 
-def _is_non_compressing(folder: Path) -> bool:
+def _is_on_non_compressing_fs(folder: Path) -> bool:
     device = folder.stat().st_dev
     for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n"):
         mount, _, file_system = line.partition(" - ")
@@ -71,7 +71,7 @@ def _is_non_compressing(folder: Path) -> bool:
     return False
 
 
-def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+def generate_chunks_with_space_check(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield the chunks of a copy pass, or a refusal message if the data does not fit into `available_bytes`. The check
     reads file contents only if the files occupy more than `available_bytes` on the sender.
     """
@@ -80,13 +80,13 @@ def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> I
         taken_bytes += entry.info.st_blocks * _ST_BLOCKS_UNIT_BYTES
         if count % FILES_PER_KEEPALIVE == 0:
             yield b" "
-    if taken_bytes > available_bytes and (yield from _exceeds_size(root, available_bytes)):
+    if taken_bytes > available_bytes and (yield from _tree_exceeds_size(root, available_bytes)):
         yield encode_no_space_refusal(taken_bytes)
     else:
         yield from chunks
 
 
-def _exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, bool]:
+def _tree_exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, bool]:
     """Return True if the tree has more than `limit_bytes` of nonzero data. While reading, yield space characters as
     keepalives.
     """

@@ -218,7 +218,7 @@ def check_move_target(
     folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
         folder.repair()
-        folder.decide_move(VolumeMarker(DirectoryRole.INCOMING, generation, successor), transfer_token)
+        folder.decide_displacement_for_move(VolumeMarker(DirectoryRole.INCOMING, generation, successor), transfer_token)
 
 
 def install_moved_data(
@@ -240,7 +240,10 @@ def install_moved_data(
         folder.repair()
         if not folder.has(INCOMING):
             raise VolumeError(f"volume {volume} was deleted on this node during the move")
-        if folder.resolve_displacement(folder.decide_move(marker, transfer_token)) is DisplacedDataAction.SET_ASIDE:
+        if (
+            folder.resolve_displacement(folder.decide_displacement_for_move(marker, transfer_token))
+            is DisplacedDataAction.SET_ASIDE
+        ):
             folder.quarantine(DATA, f"{volume}.lost-{quarantine_date}")
         if not successor:
             # The note comes first, so that this move can be repeated after a crash.
@@ -471,7 +474,7 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
             raise _make_mismatch_error(volume, location)
         if name == DATA:
             folder.check_not_in_use()
-            if not is_forced and (reason := folder.explain_need_for_force()):
+            if not is_forced and (reason := folder.explain_why_force_is_required()):
                 raise VolumeError(
                     f"{_describe_directory(volume, location)} {reason}, so it can be deleted only by force"
                 )
@@ -564,7 +567,7 @@ class _VolumeFolder:
 
     def _scan_data(self, cache: ScanCache | None) -> VolumeDirectory:
         stored, is_empty = self.read_marker(DATA), self._storage.is_empty(self.volume, DATA)
-        if origin := self._find_origin():
+        if origin := self._find_quarantine_origin():
             marker = VolumeMarker(DirectoryRole.SUPERSEDED) if stored is None else stored.marker
             return VolumeDirectory(origin, marker, self.volume, is_empty)
         if stored is not None:
@@ -572,7 +575,7 @@ class _VolumeFolder:
         role = DirectoryRole.SUPERSEDED if self._is_replaceable(cache) else DirectoryRole.UNMARKED
         return VolumeDirectory(self.volume, VolumeMarker(role), is_empty=is_empty)
 
-    def _find_origin(self) -> str:
+    def _find_quarantine_origin(self) -> str:
         """Return the name of the volume from which `_data` was quarantined, or an empty string if it is this volume's
         own data.
         """
@@ -623,7 +626,7 @@ class _VolumeFolder:
         if consumers := self._storage.list_consumers(self.volume):
             raise VolumeInUse(f"volume {self.volume} is still used by {', '.join(consumers)}")
 
-    def explain_need_for_force(self) -> str:
+    def explain_why_force_is_required(self) -> str:
         """Return the reason why `_data` can be deleted only with force, or an empty string if force is not needed."""
         directory = self._scan_data(None)
         if directory.marker.role is DirectoryRole.PRIMARY:
@@ -715,7 +718,7 @@ class _VolumeFolder:
             self.write_marker(REPLACED, None)
             self._storage.delete(self.volume, REPLACED)
 
-    def _move_unshared(self, name: str, target: _VolumeFolder, stored_marker: StoredMarker | None) -> None:
+    def _unshare_and_move(self, name: str, target: _VolumeFolder, stored_marker: StoredMarker | None) -> None:
         """Move a directory so that it becomes the `_data` of `target`. A replica that has hard links to other
         directories is copied first, so that later writes to `_data` cannot modify another replica.
         """
@@ -748,7 +751,7 @@ class _VolumeFolder:
         if target.has(DATA):
             self._storage.delete(self.volume, _SPARE_DIR)
             self._storage.rename(target.volume, DATA, self.volume, _SPARE_DIR)
-        self._move_unshared(name, target, evolve(superseded, origin=self.volume))
+        self._unshare_and_move(name, target, evolve(superseded, origin=self.volume))
         return target.volume
 
     def _find_vacant_volume(self, base_name: str) -> _VolumeFolder:
@@ -769,7 +772,7 @@ class _VolumeFolder:
             )
         return decision
 
-    def decide_move(self, new_marker: VolumeMarker, transfer_token: str) -> DisplacedDataAction:
+    def decide_displacement_for_move(self, new_marker: VolumeMarker, transfer_token: str) -> DisplacedDataAction:
         """Decide what happens to `_data` when a move's data arrives. Raises `VolumeError` if it must stay."""
         if consumers := self._storage.list_consumers(self.volume):
             raise VolumeError(f"volume {self.volume} is in use on this node by {', '.join(consumers)}")
@@ -818,7 +821,7 @@ class _VolumeFolder:
         for obsolete in rules.find_obsolete_replicas(self.list_replicas(), snapshot):
             self.move_to_trash(REPLICA_PREFIX + obsolete)
         self.delete_all(_TRASH_PREFIX, PARTIAL_REPLICA)
-        self._move_unshared(REPLICA_PREFIX + snapshot, self, stored_marker)
+        self._unshare_and_move(REPLICA_PREFIX + snapshot, self, stored_marker)
 
     def _is_replica_in_place(self, snapshot: str) -> bool:
         stored = self.read_marker(DATA)

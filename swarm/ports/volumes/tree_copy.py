@@ -141,7 +141,7 @@ class TreeSender:
             if is_snapshot:
                 yield work.take_chunk()
                 yield b""
-            yield from work.send_deferred()
+            yield from work.send_deferred_entries()
         self.number, self._files = number, work.files
         yield bytes(work.out + _encode_line({"end": True}))
 
@@ -255,7 +255,7 @@ class _SendPass:
         self.out += _encode_line({"size": size})
         return bytes(digests)
 
-    def send_deferred(self) -> Iterator[bytes]:
+    def send_deferred_entries(self) -> Iterator[bytes]:
         """Send the reflinked files, then the additional hard links."""
         for name, clone, inode, about, digests in self._clones:
             self.files[name] = SentFile(inode, (), (yield from self._send_blocks(clone, about, digests)))

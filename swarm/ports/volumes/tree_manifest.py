@@ -129,7 +129,7 @@ class ManifestReader:
         try:
             self._unpacker.feed(data)
             for value in self._unpacker:
-                self._add_value(value)
+                self._add_manifest_value(value)
         except (ValueError, msgpack.UnpackException) as error:
             self._error = str(error) or type(error).__name__
             self._files, self._current = {}, None
@@ -140,7 +140,7 @@ class ManifestReader:
             raise BadManifest(f"cannot use the manifest of the replica: {self._error or 'the manifest ended early'}")
         return self._files
 
-    def _add_value(self, value: object) -> None:
+    def _add_manifest_value(self, value: object) -> None:
         if self._is_complete:
             raise ValueError("data follows the end marker")
         match value:

@@ -110,7 +110,7 @@ class ImageCatalog:
         if self._entries.pop(digest, None) is not None:
             self._save()
 
-    def keep_only(self, immutable_names: Mapping[str, str]) -> None:
+    def remove_missing_images(self, immutable_names: Mapping[str, str]) -> None:
         """Remove the entries for images that are no longer in the engine under their immutable name."""
         stale_digests = [
             digest

@@ -311,7 +311,7 @@ class ImageTransfer:
     async def list_images(self) -> list[CatalogEntry]:
         """Drop the entries of images that the engine no longer has, and return the rest. Raises `EngineError`."""
         if self._catalog.entries:
-            self._catalog.keep_only(await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN))
+            self._catalog.remove_missing_images(await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN))
         return [*self._catalog.entries.values()]
 
     async def release(self, digest: str) -> bool:
@@ -334,14 +334,14 @@ class ImageTransfer:
         self._catalog.drop(digest)
         return True
 
-    def mark_used(self, digests: Sequence[str]) -> None:
+    def mark_images_used(self, digests: Sequence[str]) -> None:
         """Record that these images are needed now."""
         now = self._clock.now()
         self._catalog.put_all(
             [evolve(entry, used_at=now) for entry in map(self._catalog.find, digests) if entry is not None]
         )
 
-    async def list_unused(self) -> list[UnusedImage]:
+    async def list_unused_local_images(self) -> list[UnusedImage]:
         """Return all local images that no container uses and that are not being pushed."""
         return await self._engine.list_unused_images(self._login.address)
 

@@ -163,7 +163,7 @@ class VolumeMigration:
         previous_s = math.inf
         for _ in range(COPY_PASSES_MAX):
             started_at = trio.current_time()
-            await self._receive_pass_if_it_fits(request)
+            await self._receive_pass_with_space_check(request)
             duration_s = trio.current_time() - started_at
             if (
                 request.is_final
@@ -174,7 +174,7 @@ class VolumeMigration:
             previous_s = duration_s
         return Done()
 
-    async def _receive_pass_if_it_fits(self, request: ReceiveVolume) -> None:
+    async def _receive_pass_with_space_check(self, request: ReceiveVolume) -> None:
         name = request.volume
         if request.is_final:
             return await self._receive_pass(request, None)  # the service is stopped, so there is no time for the check

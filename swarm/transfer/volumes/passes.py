@@ -25,7 +25,7 @@ from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures
-from swarm.ports.volumes.free_space import ReceiverSpace, send_if_fits
+from swarm.ports.volumes.free_space import ReceiverSpace, generate_chunks_with_space_check
 from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.engine import LocalEngine
@@ -98,7 +98,7 @@ def enforce_space_limit(request: HttpRequest, sender: TreeSender, parts: Iterato
     that encode a refusal instead.
     """
     limit = request.get_query_value("room")
-    return send_if_fits(sender.root, int(limit), parts) if limit else parts
+    return generate_chunks_with_space_check(sender.root, int(limit), parts) if limit else parts
 
 
 def build_disk_full_error(

@@ -408,13 +408,13 @@ class VolumeReplication:
             ]
 
         try:
-            await self._receive_pass_if_space_allows(request, name, receiver)
+            await self._receive_pass_with_space_check(request, name, receiver)
         except passes.TargetDiskFull:
             if not any(await self._volumes.run(free_space)):
                 raise
-            await self._receive_pass_if_space_allows(request, name, receiver)
+            await self._receive_pass_with_space_check(request, name, receiver)
 
-    async def _receive_pass_if_space_allows(self, request: ReceiveSnapshot, name: str, receiver: TreeReceiver) -> None:
+    async def _receive_pass_with_space_check(self, request: ReceiveSnapshot, name: str, receiver: TreeReceiver) -> None:
         space = await threads.run_sync(measure_receiver_space, receiver)
         limit = passes.build_space_query(space)
         try:

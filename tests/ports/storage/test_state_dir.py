@@ -150,15 +150,15 @@ def test_corrupt_file_error_names_file_and_cause(tmp_path: Path, name: str, cont
 def test_directory_counts_as_new_until_node_has_run(tmp_path: Path) -> None:
     state = open_state_dir(tmp_path / "s")
     state.save_credentials(credentials(1))  # An interrupted bootstrap is repeated.
-    state.require_new()
+    state.require_no_leftover_state()
     assert not state.has_raft_directory()
     state.save_node(NODE)
     state.ensure_data_key(SystemEntropy())
-    state.require_new()
+    state.require_no_leftover_state()
     assert state.has_raft_directory()
     (tmp_path / "s" / "node.json").unlink()
     with pytest.raises(StateDirError, match=r"node\.json is damaged: the file is missing, but"):
-        state.require_new()
+        state.require_no_leftover_state()
     state.close()
 
 

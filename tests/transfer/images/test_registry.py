@@ -123,6 +123,6 @@ async def test_abandoned_uploads_expire_and_unblock_later_pushes(tmp_path: Path,
         answer, _ = await it.ask("POST", "/v2/images/blobs/uploads/")
         assert answer.status == 429
         await trio.sleep(UPLOAD_IDLE_TIMEOUT_S + 1)
-        it.blobs.drop_unused(0)
+        it.blobs.drop_unused_blobs(0)
         assert os.listdir(tmp_path) == []
         assert await it.push(LAYER, digest_of(LAYER)) == 201

@@ -177,7 +177,7 @@ async def test_space_check_counts_base_replica_and_rejects_data_that_cannot_fit(
 
     async with open_restarted_pair(tmp_path, received) as nodes:
         monkeypatch.setattr(copy_data, "measure_receiver_space", measure_small_disk)
-        monkeypatch.setattr("swarm.ports.volumes.free_space._is_non_compressing", lambda folder: True)
+        monkeypatch.setattr("swarm.ports.volumes.free_space._is_on_non_compressing_fs", lambda folder: True)
         nodes.write("data/_data/new", os.urandom(2 * FILE_BYTES))
         assert "not enough disk space" in expect_failure(await nodes.copy("m2", "m1")).text
         (tmp_path / "here/data/_data/new").unlink()

@@ -133,10 +133,10 @@ class LogDatabase:
         hard = batch.hard_state or self._hard_state
         row = seal_row(self._sealer, self._rows.next_seq, hard, batch.entries)
         with SqliteTransaction(db):
-            self._snapshots.write_pointer(db, self._sealer, snapshot, number)
+            self._snapshots.write_snapshot_pointer(db, self._sealer, snapshot, number)
             db.execute("DELETE FROM records")
             insert_rows(db, [row])
-        self._snapshots.set_current(snapshot, number)
+        self._snapshots.set_current_snapshot(snapshot, number)
         self._rows.clear()
         self._record_committed_row(row, hard)
 
@@ -148,8 +148,8 @@ class LogDatabase:
 
     def commit_snapshot(self, snapshot: RaftSnapshot, number: int) -> None:
         """Make the fully written file `number` the current snapshot."""
-        self._snapshots.write_pointer(self._require_connection(), self._sealer, snapshot, number)
-        self._snapshots.set_current(snapshot, number)
+        self._snapshots.write_snapshot_pointer(self._require_connection(), self._sealer, snapshot, number)
+        self._snapshots.set_current_snapshot(snapshot, number)
         self._end = evolve(self._end, snapshot=number)
 
     def write_end_marker(self) -> None:
@@ -164,7 +164,7 @@ class LogDatabase:
         because it holds the hard state.
         """
         db = self._require_connection()
-        rows = self._rows.list_compactable(last_discarded_index, COMPACT_BATCH_ROWS)
+        rows = self._rows.list_compactable_rows(last_discarded_index, COMPACT_BATCH_ROWS)
         if rows:
             db.execute("DELETE FROM records WHERE seq <= ?", (rows[-1].seq,))
             self._rows.drop(len(rows))

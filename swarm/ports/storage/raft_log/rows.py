@@ -55,7 +55,7 @@ class RowIndex:
         self._rows.extend(RowExtent(old.seq, first - 1) for old in reversed(replaced))
         self._rows.append(RowExtent(seq, last))
 
-    def list_compactable(self, index: Index, limit: int) -> Sequence[RowExtent]:
+    def list_compactable_rows(self, index: Index, limit: int) -> Sequence[RowExtent]:
         """Return up to `limit` of the oldest rows whose entries all precede `index`."""
         old = islice(self._rows, min(len(self._rows) - 1, limit)) if self._rows else ()
         return list(takewhile(lambda row: row.end < index, old))

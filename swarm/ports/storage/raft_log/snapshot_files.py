@@ -75,19 +75,21 @@ class SnapshotFiles:
                 text = f"the snapshot metadata is invalid: {error}"
                 raise make_corruption_error(self._log_path, text, "the snapshot is lost") from None
 
-    def write_pointer(self, db: sqlite3.Connection, sealer: Sealer, snapshot: RaftSnapshot, number: int) -> None:
-        """Record a fully written file as the current snapshot, within the caller's transaction. Call `set_current`
-        after the commit.
+    def write_snapshot_pointer(
+        self, db: sqlite3.Connection, sealer: Sealer, snapshot: RaftSnapshot, number: int
+    ) -> None:
+        """Record a fully written file as the current snapshot, within the caller's transaction. Call
+        `set_current_snapshot` after the commit.
         """
         plain = msgpack.packb((number, len(snapshot.chunks), encode_snapshot_meta(snapshot.meta)))
         db.execute("INSERT OR REPLACE INTO meta VALUES ('snapshot', ?)", (sealer.seal(plain, b"snapshot"),))
 
-    def set_current(self, snapshot: RaftSnapshot, number: int) -> None:
+    def set_current_snapshot(self, snapshot: RaftSnapshot, number: int) -> None:
         """Update the in-memory state after the new snapshot pointer has been committed."""
         self.number, self._count, self.meta = number, len(snapshot.chunks), snapshot.meta
 
     # --- writing -----------------------------------------------------------------------------------------------------
-    def pick_next_number(self) -> int:
+    def pick_next_file_number(self) -> int:
         """Return the number for a new file, higher than any in use."""
         return 1 + max([self.number, *self._list_file_numbers()])
 
@@ -130,7 +132,7 @@ class SnapshotFiles:
         self.remove_stale_files()
 
     # --- reading -----------------------------------------------------------------------------------------------------
-    def open_current(self) -> OpenSnapshotFile | None:
+    def open_current_snapshot(self) -> OpenSnapshotFile | None:
         """Open the current snapshot file, or return None if there is no snapshot. Raises `LogDamaged`."""
         if not self.number:
             return None

@@ -88,7 +88,7 @@ class SqliteLogStore:
         being read.
         """
         async with self._snapshot_lock:
-            reading = await self._run_in_snapshot_thread(self._snapshots.open_current)
+            reading = await self._run_in_snapshot_thread(self._snapshots.open_current_snapshot)
         if reading is None:
             return None
         with reading.file:
@@ -165,7 +165,7 @@ class SqliteLogStore:
         file is left afterward, even if an error occurs.
         """
         try:
-            number = await self._run_in_snapshot_thread(self._snapshots.pick_next_number)
+            number = await self._run_in_snapshot_thread(self._snapshots.pick_next_file_number)
             for start in range(0, len(snapshot.chunks), SNAPSHOT_CHUNKS_PER_STEP):
                 await self._run_in_snapshot_thread(partial(self._snapshots.write_chunks, snapshot, number, start))
             await self._run_in_log_thread(partial(make_current, number))

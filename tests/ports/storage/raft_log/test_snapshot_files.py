@@ -42,7 +42,7 @@ async def test_snapshot_replaced_during_read_is_read_completely(tmp_path: Path) 
     async with open_store(tmp_path) as (store, _):
         await write_ten(store)
         await store.save_snapshot(first)
-        reading = store._snapshots.open_current()
+        reading = store._snapshots.open_current_snapshot()
         assert reading is not None and store._snapshots.read_chunks(reading)
         await store.save_snapshot(second)
         with reading.file:
@@ -57,7 +57,7 @@ async def test_format_1_snapshot_is_migrated_to_file(tmp_path: Path) -> None:
     async with open_store(tmp_path) as (store, _):
         await write_ten(store)
         await store.save_snapshot(snapshot(8, chunks=40))
-        reading = store._snapshots.open_current()
+        reading = store._snapshots.open_current_snapshot()
     assert reading is not None
     with reading.file as file:
         records = []
@@ -108,7 +108,7 @@ async def test_crash_during_snapshot_keeps_previous_snapshot(tmp_path: Path) -> 
     async def half(store: SqliteLogStore) -> None:
         await store.write(LogBatch(entries=entries(1, 5)))
         await store.save_snapshot(snapshot(3))
-        number = store._snapshots.pick_next_number()
+        number = store._snapshots.pick_next_file_number()
         store._snapshots.write_chunks(snapshot(5, chunks=40), number, 0)
 
     copy = await copy_after_crash(tmp_path / "raft", half)
