@@ -67,7 +67,7 @@ class HttpListeners:
         for socket in self._sockets:
             socket.accepting.cancel()
         with trio.move_on_after(DRAIN_TIMEOUT_S):
-            await self._server.wait_until_answered()
+            await self._server.wait_for_pending_responses()
         for job in self._sockets.values():
             job.cancel()
 

@@ -175,8 +175,8 @@ def verify_chain(chain_pem: bytes, root_pem: bytes, now: float, *, grace_s: floa
     """
     chain = _verify_signatures(chain_pem, root_pem)
     for certificate in chain.authorities:
-        _check_authority_dates(certificate, now)
-    _check_leaf_dates(chain.leaf, now, grace_s)
+        _check_ca_validity_period(certificate, now)
+    _check_leaf_validity_period(chain.leaf, now, grace_s)
     return chain.peer
 
 
@@ -287,7 +287,7 @@ def load_certificates(pem: bytes) -> list[x509.Certificate]:
     if len(pem) > PEM_SIZE_BYTES_MAX:
         raise CertificateError("the certificate bundle is too large")
     try:
-        return [_force_parse(certificate) for certificate in x509.load_pem_x509_certificates(pem)]
+        return [_parse_lazy_fields(certificate) for certificate in x509.load_pem_x509_certificates(pem)]
     except _PARSE_ERRORS as error:
         raise CertificateError(f"the certificate cannot be read: {error}") from None
 
@@ -301,12 +301,12 @@ def _load_leaf(certificate: bytes) -> x509.Certificate:
     if b"-----BEGIN" in certificate:
         return load_certificates(certificate)[0]
     try:
-        return _force_parse(x509.load_der_x509_certificate(certificate))
+        return _parse_lazy_fields(x509.load_der_x509_certificate(certificate))
     except _PARSE_ERRORS as error:
         raise CertificateError(f"the certificate cannot be read: {error}") from None
 
 
-def _force_parse(certificate: x509.Certificate) -> x509.Certificate:
+def _parse_lazy_fields(certificate: x509.Certificate) -> x509.Certificate:
     """Access the certificate's lazily parsed fields, so that any parse error is raised now, and return the certificate."""
     certificate.public_key(), certificate.subject, certificate.issuer, certificate.extensions
     return certificate
@@ -371,7 +371,7 @@ def _check_is_ca_certificate(certificate: x509.Certificate) -> None:
         raise CertificateError("the chain contains an issuer that is not a CA certificate")
 
 
-def _check_authority_dates(certificate: x509.Certificate, now: float) -> None:
+def _check_ca_validity_period(certificate: x509.Certificate, now: float) -> None:
     if not certificate.not_valid_before_utc.timestamp() <= now <= certificate.not_valid_after_utc.timestamp():
         raise CertificateError(
             f"the signing certificate is only valid from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} to "
@@ -379,7 +379,7 @@ def _check_authority_dates(certificate: x509.Certificate, now: float) -> None:
         )
 
 
-def _check_leaf_dates(leaf: x509.Certificate, now: float, grace_s: float) -> None:
+def _check_leaf_validity_period(leaf: x509.Certificate, now: float, grace_s: float) -> None:
     if now < leaf.not_valid_before_utc.timestamp():
         raise CertificateError(
             f"the certificate is not valid until {leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC, which is in "

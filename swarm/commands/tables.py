@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import SHORT_ID_LENGTH
@@ -176,7 +176,7 @@ def format_node_notes(views: Sequence[NodeView]) -> tuple[str, ...]:
     ]
     on_networks = [description for description in descriptions if NETWORK_PLUGIN in description.plugins]
     without = [description.hostname for description in on_networks if TUNNEL_PLUGIN not in description.plugins]
-    slow = [description.hostname for description in on_networks if SLOW_TUNNEL_PLUGIN in description.plugins]
+    slow = [description.hostname for description in on_networks if USERSPACE_TUNNEL_PLUGIN in description.plugins]
     if without:
         notes.append(f"note: network traffic to and from these nodes is not encrypted: {', '.join(without)}")
     if slow:

@@ -35,7 +35,7 @@ class HttpServer:
         """
         await trio.serve_listeners(self.serve_connection, [listener], handler_nursery=connections)
 
-    async def wait_until_answered(self) -> None:
+    async def wait_for_pending_responses(self) -> None:
         """Wait until every request has been answered. Streaming responses are not waited for."""
         await self._pending.wait()
 

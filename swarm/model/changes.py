@@ -72,7 +72,7 @@ class Delete:
 
     Removing a service also removes those of its revisions that no task references. A revision cannot be removed while a
     task references it. A secret, config or network cannot be removed while a service may still start tasks that use it
-    (`Service.may_start`).
+    (`Service.can_create_tasks`).
     """
 
     kind: Kind

@@ -250,7 +250,7 @@ class Service:
             return (self.job_iteration,)
         return tuple([run.number - 1 for run in self.runs if run.state is RunState.RUNNING])
 
-    def may_start(self, revision_number: RevisionNumber) -> bool:
+    def can_create_tasks(self, revision_number: RevisionNumber) -> bool:
         """Return True if tasks of this revision may still be created.
 
         This holds for the current revision, and for the one that an unfinished update may roll back to. A rollback has

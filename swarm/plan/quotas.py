@@ -50,7 +50,7 @@ def _compute_service_usage(view: StoreView, service: Service) -> QuotaUsage:
     # After a plain scale-down, the surplus tasks are about to stop. Those of a job run to completion.
     if is_job(service.spec) or any(usage != _compute_task_usage(service.spec) for usage in running):
         usages.append(_combine_usages(sum, running))
-    if service.previous is not None and service.may_start(service.previous):
+    if service.previous is not None and service.can_create_tasks(service.previous):
         previous = view.revision(service.id, service.previous)
         usages += [] if previous is None else [_compute_spec_usage(view, build_rollback_spec(view, service, previous))]
     return _combine_usages(max, usages)

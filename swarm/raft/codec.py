@@ -168,7 +168,7 @@ def _collapse_if_equal(numbers: list[Any]) -> object:
     return [int(number) for number in numbers]
 
 
-def _expand_collapsed(numbers: int | list[int], count: int) -> Sequence[int]:
+def _expand_collapsed_numbers(numbers: int | list[int], count: int) -> Sequence[int]:
     if not isinstance(numbers, list):
         _check_types({int}, (numbers,))
         return [numbers] * count
@@ -186,8 +186,8 @@ def _parse_append(fields: list[Any]) -> Append:
     first = prev_index + 1
     count = len(datas)
     indexes = range(first, first + count)
-    entry_kinds = [_ENTRY_KINDS_BY_VALUE[kind] for kind in _expand_collapsed(kinds, count)]
-    entries = tuple(map(Entry, indexes, _expand_collapsed(terms, count), entry_kinds, datas))
+    entry_kinds = [_ENTRY_KINDS_BY_VALUE[kind] for kind in _expand_collapsed_numbers(kinds, count)]
+    entries = tuple(map(Entry, indexes, _expand_collapsed_numbers(terms, count), entry_kinds, datas))
     return Append(to, sender, term, prev_index, prev_term, commit, entries)
 
 

@@ -155,7 +155,7 @@ class Raft(RaftView):
         """
         state = self._state
         if message.term < state.term:
-            self._reply_to_stale(message)
+            self._reply_to_stale_message(message)
             return False
         # Pre-votes carry the term that the candidate would use, so they must not advance ours (thesis 9.6).
         if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
@@ -166,7 +166,7 @@ class Raft(RaftView):
         state.become_follower(message.term, message.sender if isinstance(message, _LEADER_MESSAGE_TYPES) else NO_MEMBER)
         return True
 
-    def _reply_to_stale(self, message: RaftMessage) -> None:
+    def _reply_to_stale_message(self, message: RaftMessage) -> None:
         """Send the current term to a leader or candidate from an older term, so that it steps down."""
         state = self._state
         if isinstance(message, PreVote):
@@ -226,7 +226,7 @@ class Raft(RaftView):
         `NotLeader`, `StaleTerm`, `TransferInProgress`, `EntryTooLarge` or `Overloaded`.
         """
         state = self._state
-        self._check_proposable(term)
+        self._check_can_propose(term)
         size, config = len(data), state.config
         if size > config.entry_bytes_max:
             raise EntryTooLarge(size, config.entry_bytes_max)
@@ -234,7 +234,7 @@ class Raft(RaftView):
         state.append(EntryKind.NORMAL, (data,))
         return state.log.last_index
 
-    def _check_proposable(self, term: Term | None) -> None:
+    def _check_can_propose(self, term: Term | None) -> None:
         state = self._state
         if term is not None and term != state.term:
             raise StaleTerm(term, state.term)

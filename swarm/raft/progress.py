@@ -98,7 +98,7 @@ class FollowerProgress:
         return self.state is ProgressState.PROBE and self.match < self.next - 1
 
     @property
-    def has_inflight(self) -> bool:
+    def has_inflight_appends(self) -> bool:
         """True if an append is still awaiting its reply."""
         return self.probing or bool(self.inflight)
 

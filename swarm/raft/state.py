@@ -137,7 +137,7 @@ class RaftState:
         self.reads: list[ReadState] = []
         self.reads_failed: list[int] = []
         self.chunks_wanted: list[ChunkRequest] = []
-        self.reset_timeout()
+        self.reset_election_timeout()
 
     # --- queries ---------------------------------------------------------------------------------------------------
     @property
@@ -225,7 +225,7 @@ class RaftState:
         self.elapsed = 0
         if self.attempts:
             self.attempts = 0
-            self.reset_timeout()
+            self.reset_election_timeout()
 
     def become_follower(self, term: Term, leader: RaftId) -> None:
         """Become a follower in `term`, with `leader` as the leader if it is known. Discard the state of the previous role."""
@@ -236,7 +236,7 @@ class RaftState:
         self.role = RaftRole.FOLLOWER
         self._set_leader(leader)
         self.elapsed = 0
-        self.reset_timeout()
+        self.reset_election_timeout()
         self.votes = {}
         self.progress = {}
         self.transfer_target = NO_MEMBER
@@ -281,7 +281,7 @@ class RaftState:
             yield from waiting.reads
         yield from self.reads_queued
 
-    def reset_timeout(self) -> None:
+    def reset_election_timeout(self) -> None:
         """Pick the next randomized election timeout (paper 5.2). The timeout is long while a leader may still exist,
         and short between failed campaigns.
         """
@@ -301,9 +301,9 @@ class RaftState:
         log.append(entries)
         self.uncommitted_bytes += log.size_bytes - before
         if kind is EntryKind.MEMBERSHIP:
-            self.sync_progress()
+            self.sync_follower_progress()
 
-    def sync_progress(self) -> None:
+    def sync_follower_progress(self) -> None:
         """Add and remove progress records so that the leader replicates to exactly the current members."""
         membership = self.log.membership
         for raft_id in [raft_id for raft_id in self.progress if raft_id not in membership.ids]:

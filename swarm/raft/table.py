@@ -34,7 +34,7 @@ from swarm.raft.state import RaftState
 RaftMessageHandler = Callable[[RaftState, Any], None]
 
 
-def _ignore_stale(state: RaftState, message: RaftMessage) -> None:
+def _ignore_stale_message(state: RaftState, message: RaftMessage) -> None:
     """Ignore a late reply, or a message that was meant for this member's previous role."""
 
 
@@ -63,37 +63,39 @@ LEADER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = {
     SnapshotReply: snapshot.handle_snapshot_reply,
     ReadRequest: read_index.handle_read_request,
 }
-_IGNORED_LEADER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = dict.fromkeys(LEADER_HANDLERS, _ignore_stale)
+_IGNORED_LEADER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = dict.fromkeys(
+    LEADER_HANDLERS, _ignore_stale_message
+)
 
 HANDLERS_BY_ROLE: dict[RaftRole, dict[type[RaftMessage], RaftMessageHandler]] = {
     RaftRole.FOLLOWER: {
         **_COMMON_HANDLERS,
         **_FOLLOWER_HANDLERS,
         **_IGNORED_LEADER_HANDLERS,
-        PreVoteReply: _ignore_stale,
-        VoteReply: _ignore_stale,
+        PreVoteReply: _ignore_stale_message,
+        VoteReply: _ignore_stale_message,
     },
     RaftRole.PRE_CANDIDATE: {
         **_COMMON_HANDLERS,
         **_FOLLOWER_HANDLERS,
         **_IGNORED_LEADER_HANDLERS,
         PreVoteReply: election.on_pre_vote_reply,
-        VoteReply: _ignore_stale,
+        VoteReply: _ignore_stale_message,
     },
     RaftRole.CANDIDATE: {
         **_COMMON_HANDLERS,
         **_FOLLOWER_HANDLERS,
         **_IGNORED_LEADER_HANDLERS,
-        PreVoteReply: _ignore_stale,
+        PreVoteReply: _ignore_stale_message,
         VoteReply: election.on_vote_reply,
     },
     RaftRole.LEADER: {
         **_COMMON_HANDLERS,
         **dict.fromkeys(_FOLLOWER_HANDLERS, _fail_on_second_leader),
         **LEADER_HANDLERS,
-        ReadReply: _ignore_stale,
-        PreVoteReply: _ignore_stale,
-        VoteReply: _ignore_stale,
+        ReadReply: _ignore_stale_message,
+        PreVoteReply: _ignore_stale_message,
+        VoteReply: _ignore_stale_message,
     },
 }
 """The handlers for messages of the current term, by role and message type. Every role covers every message type."""

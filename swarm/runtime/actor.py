@@ -159,7 +159,7 @@ class Actor:
     async def on_stop(self) -> None:
         """Clean up during a graceful stop. This runs after the last turn, with the mailbox closed and jobs still running."""
 
-    def has_mail(self) -> bool:
+    def has_queued_messages(self) -> bool:
         """Return True if more messages are queued."""
         return bool(self._cell.mailbox.items)
 

@@ -108,7 +108,7 @@ class Reconciler(Generic[T, E]):
         after the running operation and the delay that follows it.
         """
         self._desired_generation += 1
-        self._schedule_next()
+        self._schedule_next_operation()
 
     def requeue_after(self, delay_s: float) -> None:
         """Reconcile again after `delay_s` seconds, even if nothing changes. Call this from the `on_finished` callback if
@@ -128,7 +128,7 @@ class Reconciler(Generic[T, E]):
         while self._attempted_generation < generation:
             await self._operation_finished.wait()
 
-    def _schedule_next(self) -> None:
+    def _schedule_next_operation(self) -> None:
         """Start the next operation, or set a timer for it."""
         if self.is_busy:
             return
@@ -175,7 +175,7 @@ class Reconciler(Generic[T, E]):
         self._notify_waiters()
         # Stay busy until here, so that a `trigger` from the callbacks above cannot start an operation early.
         self.is_busy = False
-        self._schedule_next()
+        self._schedule_next_operation()
 
     def _notify_waiters(self) -> None:
         self._attempted_generation = self._started_generation

@@ -22,7 +22,7 @@ STEP_BUDGET_S = 0.002
 """The time limit of a step, in seconds. Any work that remains after this time is left to each actor's or connection's
 own task. The value equals the time limit for an actor's batch of turns.
 """
-STEP_RUNS_MAX = 128
+RUNS_PER_STEP_MAX = 128
 """The maximum number of queue entries that run in one step. This limit is also what ends a step under a virtual clock,
 where time does not advance during the step.
 """
@@ -93,7 +93,7 @@ class step:
 
 def _drain_queues(normal_queue: deque[InlineRunner], last_queue: deque[InlineRunner]) -> None:
     budget_ends_at = trio.current_time() + STEP_BUDGET_S
-    for _ in range(STEP_RUNS_MAX):
+    for _ in range(RUNS_PER_STEP_MAX):
         (normal_queue or last_queue).popleft().run_inline()
         if not (normal_queue or last_queue):
             return

@@ -62,7 +62,7 @@ class ShownLogLines:
     since: Instant = Instant(inf)
     """The start time of the most recent request to resume the logs."""
 
-    def filter_unseen(self, line: TaskLogLine) -> TaskLogLine | None:
+    def filter_unseen_lines(self, line: TaskLogLine) -> TaskLogLine | None:
         """Return the lines that have not been shown yet and mark them as shown. Return None if there are none."""
         output = line.task_id, line.stream
         texts = line.data.split(b"\n")

@@ -13,7 +13,7 @@ import trio
 from attrs import define, field, frozen
 
 from swarm.runtime import Actor, LocalRef, Message, Request, SwarmError, Turn, handles, open_scope
-from swarm.runtime.step import STEP_RUNS_MAX, schedule_in_step, step
+from swarm.runtime.step import RUNS_PER_STEP_MAX, schedule_in_step, step
 
 
 @frozen
@@ -185,7 +185,7 @@ async def test_step_ends_after_round_limit_despite_pending_work(autojump_clock: 
     endless = Endless()
     with step():
         assert schedule_in_step(endless)
-    assert (endless.nows, endless.left) == (STEP_RUNS_MAX, ["to its task"])
+    assert (endless.nows, endless.left) == (RUNS_PER_STEP_MAX, ["to its task"])
     assert not schedule_in_step(endless)
 
 

@@ -22,7 +22,7 @@ def line(text: str, at: float = 1.0, task: str = "t1", ending: LineEnd = LineEnd
 
 
 def list_new_texts(shown: ShownLogLines, *lines: TaskLogLine) -> list[str]:
-    return [new.data.decode() for each in lines if (new := shown.filter_unseen(each)) is not None]
+    return [new.data.decode() for each in lines if (new := shown.filter_unseen_lines(each)) is not None]
 
 
 @given(st.lists(st.sampled_from("abc"), min_size=1, max_size=30), st.data())

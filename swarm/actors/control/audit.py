@@ -76,7 +76,7 @@ class AuditApi(OperatorApiActor):
             await self._wait_for_pending_entries()
         view = await self._read_latest_view() if is_retry else self._local_view()
         resolved = [resolve_audit_record_names(view, record) for record in records]
-        new = [record for record in resolved if not (is_retry and view.audit.has_recent(record))]
+        new = [record for record in resolved if not (is_retry and view.audit.has_recent_duplicate(record))]
         if new and not view.audit.older_managers:
             groups = tuple([(AppendAudit(record),) for record in new])
             await self._store.ask(ProposeChanges(groups), timeout_s=COMMIT_TIMEOUT_S)

@@ -46,7 +46,7 @@ class RaftPump:
         if self._raft.uncommitted > 1 if self._raft.is_leader else not self._disk.is_idle:
             self._is_scheduled = True
             self._flush_requested.set()
-        elif self._actor.has_mail() and self._actor.ref.offer(ProcessRaftReady()):
+        elif self._actor.has_queued_messages() and self._actor.ref.offer(ProcessRaftReady()):
             self._is_scheduled = True
         else:
             self._process_ready()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import trio
 from attrs import evolve, frozen
 
-from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
+from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.addresses.tunnels import TUNNEL_OVERHEAD_BYTES
 from swarm.model.ids import NodeId, NodeNumber
@@ -83,7 +83,7 @@ class Underlay:
         """The tunnel plugins that this node advertises to the managers."""
         if self.why_not:
             return ()
-        return (TUNNEL_PLUGIN, SLOW_TUNNEL_PLUGIN) if self.is_slow else (TUNNEL_PLUGIN,)
+        return (TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN) if self.is_slow else (TUNNEL_PLUGIN,)
 
     def set_requirements(self, subsystem: str, requirements: TunnelRequirements) -> None:
         """Replace the tunnel requirements of a subsystem."""

@@ -194,7 +194,7 @@ def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] 
                 line = item.line
                 if line is None or not request.follow:
                     yield item
-                elif (new := seen.filter_unseen(line)) is not None:
+                elif (new := seen.filter_unseen_lines(line)) is not None:
                     yield item if new is line else evolve(item, line=new)
             return
         except SwarmError as error:

@@ -60,7 +60,7 @@ MESH_PLUGIN = ("Network", "mesh")
 """The plugin entry that a node reports if it accepts connections on the published ports of all services."""
 TUNNEL_PLUGIN = ("Network", "wireguard")
 """The plugin entry that a node reports if it can encrypt its traffic to other nodes."""
-SLOW_TUNNEL_PLUGIN = ("Network", "wireguard-go")
+USERSPACE_TUNNEL_PLUGIN = ("Network", "wireguard-go")
 """The plugin entry that a node reports if it encrypts with the userspace `wireguard-go` instead of kernel WireGuard,
 which greatly reduces throughput.
 """

@@ -77,7 +77,7 @@ class ConstraintMatcher:
                 return False
         return True
 
-    def find_unsatisfied(self, node: Node) -> tuple[Constraint, ...]:
+    def find_unsatisfied_constraints(self, node: Node) -> tuple[Constraint, ...]:
         """Return the constraints that the node does not satisfy, in their original order."""
         pairs = zip(self.constraints, self._checks, strict=True)
         return tuple(constraint for constraint, check in pairs if not check(node))

@@ -78,7 +78,7 @@ _LOG_OPTIONS_BY_DRIVER = {
 _LOG_SIZE_PATTERN = re.compile(r"-1|[0-9]+(?:\.[0-9]+)?\s?[kmgtp]?i?b?", re.IGNORECASE)
 
 
-def find_engine_problems(container: ContainerSpec) -> Iterator[str]:
+def find_container_setting_problems(container: ContainerSpec) -> Iterator[str]:
     """Yield a message for each container setting that no Docker Engine accepts."""
     if container.dir and not container.dir.startswith("/"):
         yield f"directory {quote_input(container.dir)} is not an absolute path"

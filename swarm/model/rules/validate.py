@@ -19,7 +19,7 @@ from swarm.model.cron.crontab import parse_cron_expression
 from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
 from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
-from swarm.model.rules.containers import find_engine_problems, find_log_driver_problems
+from swarm.model.rules.containers import find_container_setting_problems, find_log_driver_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
@@ -230,7 +230,7 @@ def _check_container(container: ContainerSpec) -> Iterator[str]:
         yield image
     yield from _check_env(container.env)
     yield from _check_stop_settings(container.stop_signal, container.stop_grace_s, _DOCKER_REAL_TIME_SIGNAL_PATTERN)
-    yield from find_engine_problems(container)
+    yield from find_container_setting_problems(container)
     yield from find_resolver_problems(container)
     if container.health is not None:
         yield from _check_health(container.health)

@@ -101,7 +101,7 @@ class _AuditPartition:
     records: int = 0
     size_bytes: int = 0
 
-    def open_history(self, principal: str) -> _PrincipalHistory:
+    def get_or_create_history(self, principal: str) -> _PrincipalHistory:
         if principal not in self.histories:
             self.histories[principal] = _PrincipalHistory(principal)
         return self.histories[principal]
@@ -157,7 +157,7 @@ class AuditTable:
         """Return all pages. They are immutable, so later changes do not affect the list."""
         return [page for part in self._parts.values() for history in part.histories.values() for page in history.pages]
 
-    def has_recent(self, record: AuditRecord) -> bool:
+    def has_recent_duplicate(self, record: AuditRecord) -> bool:
         """Return True if one of the principal's most recent audit records equals `record`, ignoring the `user` and
         `index` fields.
         """
@@ -195,7 +195,7 @@ class AuditTable:
         """Add a record from the Raft entry `index`, and evict the records that no longer fit."""
         record, size_bytes = evolve(record, index=index), record.size_bytes
         part = self._parts[record.retention]
-        history = part.open_history(record.principal)
+        history = part.get_or_create_history(record.principal)
         last = history.pages[-1] if history.pages else None
         if last is not None and len(last.records) < PAGE_RECORDS_MAX:
             history.pages[-1] = AuditPage(last.number, (*last.records, record), last.size_bytes + size_bytes, index)
@@ -207,7 +207,7 @@ class AuditTable:
     def load(self, page: AuditPage) -> None:
         """Insert a page during a restore. Pages must be loaded in the order of `list_pages`."""
         part = self._parts[page.records[0].retention]
-        history = part.open_history(page.records[0].principal)
+        history = part.get_or_create_history(page.records[0].principal)
         history.pages.append(page)
         part.adjust_totals(history, len(page.records), page.size_bytes)
 

@@ -47,7 +47,7 @@ class NetworkTable:
         """Return a live view of all networks, in order of creation."""
         return self._networks.values()
 
-    def get_attachable(self) -> Collection[Network]:
+    def get_attachable_networks(self) -> Collection[Network]:
         """Return a live view of the attachable networks, which every node joins."""
         return self._attachable.values()
 

@@ -277,7 +277,7 @@ class StoreTables:
                 if after.status.state > PENDING:
                     self._remove_from_pending(after.id)
             elif after.status.state <= PENDING:
-                self._return_to_pending(after.id)
+                self._restore_pending_task(after.id)
         if before is not None and before.node_id:
             self._update_node_totals(before, after, use, lineage)
         elif after is not None and after.node_id:
@@ -308,7 +308,7 @@ class StoreTables:
             # A dict keeps the slots of deleted entries, which slows down iteration. Clearing it frees them.
             pending.clear()
 
-    def _return_to_pending(self, id: TaskId) -> None:
+    def _restore_pending_task(self, id: TaskId) -> None:
         """Return a task to the pending index after an `Update` has moved its status backward. No planner does this, so
         the cost of scanning all tasks is acceptable.
         """

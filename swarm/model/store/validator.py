@@ -315,7 +315,7 @@ class TransactionValidator:
         """Refuse to remove an object while a service may still start a task that uses it."""
         for revision in (*consumers, *self._list_new_revisions()):
             service = cast("Service | None", self._find_object(Kind.SERVICE, revision.service_id))
-            if service is None or not service.may_start(revision.number):
+            if service is None or not service.can_create_tasks(revision.number):
                 continue
             current_revision = cast("Revision | None", self._find_object(Kind.REVISION, revision.id))
             references = [] if current_revision is None else list_references(current_revision.spec.task)

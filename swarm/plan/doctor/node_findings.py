@@ -9,7 +9,7 @@ from attrs import evolve, frozen
 
 from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
 from swarm.ca.renewal import compute_renewal_time
-from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import Role
@@ -201,7 +201,7 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
         yield examined_node.make_finding(
             Check.PUBLISHED_PORT, f"this node cannot serve the published port {port}: {reason}", remedy
         )
-    if SLOW_TUNNEL_PLUGIN in described.plugins and examined_node.node.number:
+    if USERSPACE_TUNNEL_PLUGIN in described.plugins and examined_node.node.number:
         text = (
             "this node encrypts packets with wireguard-go, which is slow: its kernel lacks WireGuard (included since "
             "Linux 5.6)"

@@ -185,7 +185,7 @@ class NetworkDirectory:
         """Update a node's own address and the names of its tasks, which depend on the node's state."""
         node = after if after is not None else before
         assert node is not None, "either the old or the new node must be given"
-        for network in view.networks.get_attachable():
+        for network in view.networks.get_attachable_networks():
             self._set_entries((node.id, network.id), () if after is None else _build_node_entries(network, after))
         self._set_entries(
             (node.id, STANDALONE_CONTAINERS), () if after is None else _build_standalone_entries(view, after)

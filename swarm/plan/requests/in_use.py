@@ -31,7 +31,7 @@ def find_potential_consumers(view: StoreView, revisions: Iterable[Revision]) -> 
     names = set()
     for revision in revisions:
         service = view.service(revision.service_id)
-        if service is not None and service.may_start(revision.number):
+        if service is not None and service.can_create_tasks(revision.number):
             names.add(service.spec.name)
     return sorted(names)
 

@@ -143,7 +143,7 @@ def _find_rollback_port_owner(view: StoreView, id: ServiceId | None, key: HostPo
     """
     for service_id in view.published.get_ingress_services():
         service = None if service_id == id else view.service(service_id)
-        if service is not None and service.previous is not None and service.may_start(service.previous):
+        if service is not None and service.previous is not None and service.can_create_tasks(service.previous):
             revision = view.revision(service.id, service.previous)
             if revision is not None and key in map(_to_host_port, list_ingress_ports(revision.spec)):
                 return service.id

@@ -164,7 +164,7 @@ def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view:
     if not placement.constraints:
         return ""
     try:
-        failing = compile_constraints(placement.constraints).find_unsatisfied(node)
+        failing = compile_constraints(placement.constraints).find_unsatisfied_constraints(node)
     except ConstraintError:
         # A malformed constraint is no reason to stop a running task. The scheduler reports it for pending tasks.
         return ""

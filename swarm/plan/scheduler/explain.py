@@ -225,7 +225,7 @@ def _suggest_remedy(
                 return "correct the constraint", 4
             fixes = [
                 _suggest_constraint_remedy(constraint, spec, host)
-                for constraint in demand.need.matcher.find_unsatisfied(node)
+                for constraint in demand.need.matcher.find_unsatisfied_constraints(node)
             ]
             return " and ".join(text for text, _ in fixes), sum(cost for _, cost in fixes)
         case Filter.PLATFORM:

@@ -318,7 +318,9 @@ def describe_filter_failure(
         case Filter.READY:
             return _describe_not_ready(node)
         case Filter.CONSTRAINTS:
-            return need.unreadable or "; ".join(f"needs {c.text}" for c in need.matcher.find_unsatisfied(node))
+            return need.unreadable or "; ".join(
+                f"needs {c.text}" for c in need.matcher.find_unsatisfied_constraints(node)
+            )
         case Filter.PLATFORM:
             required = format_platforms(need)
             actual = node.description.platform

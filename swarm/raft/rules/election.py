@@ -55,10 +55,10 @@ def start_pre_vote(state: RaftState) -> None:
     if not (state.can_campaign and state.is_vote_durable):
         # Forget the leader, or this member would keep ignoring vote requests from those that can campaign.
         state.forget_leader()
-        state.reset_timeout()
+        state.reset_election_timeout()
         return
     state.attempts += 1
-    state.reset_timeout()
+    state.reset_election_timeout()
     state.role = RaftRole.PRE_CANDIDATE
     state.forget_leader()
     state.votes = {state.id: True}
@@ -82,7 +82,7 @@ def campaign(state: RaftState, *, transfer: bool = False) -> None:
     state.ack = None
     state.votes = {}
     state.elapsed = 0
-    state.reset_timeout()
+    state.reset_election_timeout()
     log = state.log
     for raft_id in state.other_voters:
         # Wait until the term and log are durable, so that a candidate never gets votes for state that it then loses.
@@ -128,7 +128,7 @@ def _win_election(state: RaftState) -> None:
     """Become leader and append a no-op entry, which commits the entries from earlier terms (paper 5.4.2, thesis 6.4)."""
     granted = {voter for voter, yes in state.votes.items() if yes}
     state.become_leader()
-    state.sync_progress()
+    state.sync_follower_progress()
     for raft_id, progress in state.progress.items():
         progress.active = raft_id in granted
     state.append(EntryKind.EMPTY, [b""])

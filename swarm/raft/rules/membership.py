@@ -125,12 +125,12 @@ def advance_commit_index(state: RaftState, index: Index) -> None:
     if new is old:
         return
     if state.role is RaftRole.LEADER:
-        _notify_removed(state, old, new)
+        _notify_removed_members(state, old, new)
     if state.id in new.removed:
         _handle_own_removal(state)
 
 
-def _notify_removed(state: RaftState, old: RaftMembership, new: RaftMembership) -> None:
+def _notify_removed_members(state: RaftState, old: RaftMembership, new: RaftMembership) -> None:
     """Notify newly removed members, which no longer receive entries from the leader."""
     for raft_id in new.removed:
         if raft_id not in old.removed and raft_id != state.id:

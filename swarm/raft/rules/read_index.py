@@ -58,7 +58,7 @@ def start_read_round(state: RaftState) -> None:
     state.reads_queued.clear()
     for raft_id in state.other_voters:
         progress = state.progress[raft_id]
-        if not progress.has_inflight:
+        if not progress.has_inflight_appends:
             progress.heartbeat_sent_at = state.ticks
         send_heartbeat(state, raft_id)
     # A sole voter is its own quorum, so the round may already be complete.

@@ -55,7 +55,7 @@ def _send_append(state: RaftState, raft_id: RaftId, progress: FollowerProgress) 
         return False
     entries = log.slice(progress.next, log.last_index, config.append_bytes_max, config.append_entries_max)
     last = prev_index + len(entries)
-    if not progress.has_inflight:
+    if not progress.has_inflight_appends:
         progress.heartbeat_sent_at = progress.progressed_at = state.ticks
     progress.record_sent(last, sum([len(entry.data) for entry in entries]))
     progress.commit_sent = max(progress.commit_sent, min(last, log.commit))

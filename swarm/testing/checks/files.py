@@ -105,7 +105,7 @@ class FileRules:
         is_kept = newest is not None and newest.version < store.version
         for revision in store.files.get_consumers(file):
             service = store.service(revision.service_id)
-            if is_kept or (service is not None and service.may_start(revision.number)):
+            if is_kept or (service is not None and service.can_create_tasks(revision.number)):
                 yield f"{file.id} was removed, but revision {revision.id} still refers to it"
 
     # --- machines --------------------------------------------------------------------------------------------------

@@ -221,7 +221,7 @@ class Router:
         try:
             peer = authorize_sender(declared, incoming.link.peer, forwarded, self.me.cluster_id, self.removed)
         except SwarmError as refusal:
-            self._record_unauthorized(declared, incoming.link, refusal)
+            self._record_unauthorized_message(declared, incoming.link, refusal)
             raise
         if opened.kind not in declared.kinds:
             raise SwarmError(
@@ -279,7 +279,7 @@ class Router:
         except Exception as bug:  # the boundary to peers, as in `handle`
             incoming.fail(self.report_bug(bug, incoming.open.tag))
 
-    def _record_unauthorized(self, declaration: WireMessage, link: AnyLink, error: SwarmError) -> None:
+    def _record_unauthorized_message(self, declaration: WireMessage, link: AnyLink, error: SwarmError) -> None:
         """Add an audit record for a message that was denied because the peer's certificate does not allow it.
 
         Routine traffic from a removed or demoted daemon is not recorded, because the daemon keeps retrying until it

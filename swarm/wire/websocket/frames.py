@@ -125,7 +125,7 @@ class FrameParser:
         empty fragments use no memory.
         """
 
-    def take_unparsed(self) -> bytes:
+    def take_unparsed_bytes(self) -> bytes:
         """Remove and return the unparsed bytes, which start at a frame boundary. Do not call `feed` afterwards."""
         unparsed = b"".join(self._unparsed)
         self._unparsed.clear()

@@ -251,7 +251,7 @@ class WebsocketTransport:
             self._control.trailing_data = b""
         while not messages:
             if self._control.is_read_by_library:
-                await self._raise_when_closed()
+                await self._wait_closed_and_raise()
             try:
                 data = await self._control.read_unfiltered()
             except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -271,12 +271,12 @@ class WebsocketTransport:
                 parser.control_frames.clear()
         except FramingError as error:
             self._violation = error
-            self._control.start_discarding(parser.take_unparsed())
+            self._control.start_discarding(parser.take_unparsed_bytes())
             raise TransportClosed(f"{self._remote_address}: {error}") from error
         if parser.close_received or not data:
-            self._control.start_passthrough(parser.take_unparsed())
+            self._control.start_passthrough(parser.take_unparsed_bytes())
 
-    async def _raise_when_closed(self) -> None:
+    async def _wait_closed_and_raise(self) -> None:
         """Wait until trio-websocket has noticed that the connection ended, then raise `TransportClosed` with the reason."""
         try:
             while True:
@@ -295,7 +295,7 @@ class WebsocketTransport:
     async def aclose(self) -> None:
         """Perform the closing handshake, and close the stream forcefully if that takes over `CLOSE_TIMEOUT_S`."""
         if not self._control.is_read_by_library:
-            self._control.start_passthrough(self._parser.take_unparsed())
+            self._control.start_passthrough(self._parser.take_unparsed_bytes())
         violation = self._violation
         try:
             with trio.move_on_after(CLOSE_TIMEOUT_S):

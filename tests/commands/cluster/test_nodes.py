@@ -20,7 +20,7 @@ from swarm.commands.tables import (
     format_node_row,
     format_node_status,
 )
-from swarm.model.addresses.published_ports import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NodeId, NodeNumber, RaftId
 from swarm.model.objects import ManagerStatus, Node, NodeStatus
@@ -84,7 +84,7 @@ def test_nodes_without_encryption_are_listed_once_networks_exist(capsys: pytest.
         told = NodeDescription(hostname=name, plugins=(NETWORK_PLUGIN, *plugins))
         return NodeView(Node(NodeId(name), number=NodeNumber(1), description=told))
 
-    views = [node("w1"), node("w2", TUNNEL_PLUGIN), node("w3", TUNNEL_PLUGIN, SLOW_TUNNEL_PLUGIN)]
+    views = [node("w1"), node("w2", TUNNEL_PLUGIN), node("w3", TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN)]
 
     class Three(Daemon):
         def ask(self, request: Any, timeout_s: float = 0.0) -> Any:

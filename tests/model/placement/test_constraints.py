@@ -179,7 +179,7 @@ def test_all_constraints_must_match_and_failing_ones_are_listed() -> None:
     both = compile_constraints(("node.role == worker", "node.labels.zone==east", "node.id!=n2"))
     assert both.matches(make_node(labels={"zone": "east"}))
     assert not both.matches(make_node(labels={"zone": "west"}))
-    assert [constraint.text for constraint in both.find_unsatisfied(make_node(id="n2"))] == [
+    assert [constraint.text for constraint in both.find_unsatisfied_constraints(make_node(id="n2"))] == [
         "node.labels.zone == east",
         "node.id != n2",
     ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.addresses.published_ports import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_PLUGIN, USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import NodeDescription
@@ -153,7 +153,7 @@ def test_findings_per_node_are_limited_in_count_and_length() -> None:
 
 
 def test_slow_encryption_backend_is_only_a_suggestion() -> None:
-    description = NodeDescription("w1", plugins=(SLOW_TUNNEL_PLUGIN,))
+    description = NodeDescription("w1", plugins=(USERSPACE_TUNNEL_PLUGIN,))
     (finding,) = diagnose_node(node_with_facts(FACTS, evolve(NODE, number=NodeNumber(1), description=description)))
     assert finding.is_suggestion
 

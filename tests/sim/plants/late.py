@@ -44,14 +44,14 @@ def stale_leader_writes() -> list[Patch]:
     """The leader's actors outlive its term, and their stale proposals are accepted when the same member becomes leader
     again.
     """
-    check, stop = Raft._check_proposable, _LeaderScopeRunner.stop
+    check, stop = Raft._check_can_propose, _LeaderScopeRunner.stop
 
     async def late(self: Any) -> None:
         await trio.sleep(SCOPE_ENDS_S)
         await stop(self)
 
     return [
-        (Raft, "_check_proposable", lambda self, term: check(self, None)),
+        (Raft, "_check_can_propose", lambda self, term: check(self, None)),
         (_LeaderScopeRunner, "stop", late),
         # the surviving actors are a separate plant: see `leader_scope_lives_on`
         (leader_scopes, "STALE_LEADER_GRACE_S", inf),

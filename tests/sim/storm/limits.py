@@ -58,7 +58,7 @@ LIMITS: Final = (
     ("plan.scheduler.node_set", "CHANGE_LOG_ENTRIES_MIN"),
     ("plan.scheduler.memory", "CACHED_REQUIREMENTS_MAX"),
     ("runtime.supervise", "TURNS_PER_BATCH_MAX"),
-    ("runtime.step", "STEP_RUNS_MAX"),
+    ("runtime.step", "RUNS_PER_STEP_MAX"),
     ("wire.connection", "FRAME_BATCH_BYTES"),
 )
 """The module or class that holds each limit, and the limit's name. A store watcher overflows when its mailbox and

@@ -80,7 +80,7 @@ def test_frames_from_wsproto_are_parsed_in_any_chunking(
     assert list(parser.messages) == messages
     assert parser.control_frames == control
     assert parser.close_received is closes
-    assert parser.take_unparsed() == b""
+    assert parser.take_unparsed_bytes() == b""
 
 
 @given(key=st.none() | st.just(bytes(4)) | st.binary(min_size=4, max_size=4), size=SIZES)
@@ -126,14 +126,14 @@ def test_data_after_a_close_frame_stays_unparsed() -> None:
     behind = bytes(client.send_data(b"late"))
     parser = parse(bytes(client.close(1000)) + behind)
     assert not parser.messages
-    assert parser.take_unparsed() == behind
+    assert parser.take_unparsed_bytes() == behind
 
 
 def test_partial_frame_stays_unparsed() -> None:
     whole = bytes(FrameProtocol(True, []).send_data(b"message"))
     parser = parse(whole, whole[:5])
     assert list(parser.messages) == [b"message"]
-    assert parser.take_unparsed() == whole[:5]
+    assert parser.take_unparsed_bytes() == whole[:5]
 
 
 @pytest.mark.parametrize(
@@ -220,7 +220,7 @@ def test_skipper_starts_at_the_rejected_frame() -> None:
     with pytest.raises(FramingError):
         parser.feed(whole[3:50])
     assert list(parser.messages) == [b"fine"]
-    skipper.feed(parser.take_unparsed())
+    skipper.feed(parser.take_unparsed_bytes())
     skipper.feed(whole[50:])
     assert not skipper.close_received
     skipper.feed(bytes(client.close(1009)))

@@ -137,7 +137,7 @@ def _encode_item(
     """Encode the lines of a log item that have not been sent to the client yet."""
     if item.line is None:
         return _encode_notice(item.note, log_format)
-    line = sent_lines.filter_unseen(item.line) if log_request.follow else item.line
+    line = sent_lines.filter_unseen_lines(item.line) if log_request.follow else item.line
     if line is None or line.stream not in log_format.streams:
         return b""
     texts = [text + b"\n" for text in line.data.split(b"\n")]
