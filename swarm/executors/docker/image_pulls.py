@@ -36,7 +36,7 @@ CONCURRENT_PULLS_MAX = 3
 """The maximum number of concurrent pulls. Each one uses a thread and a lot of bandwidth."""
 REGISTRY_TIMEOUT_S = 10
 """Seconds to wait for a registry to resolve an image before treating it as unreachable."""
-LOST_IMAGE_HINT = "no node has this image anymore; if it was built on a node, rebuild it and update the service"
+LOST_IMAGE_HINT = "if the image was built on a node, no node has it anymore: rebuild it and update the service"
 LOGIN_HINT = (
     "if the registry requires credentials, run `swarm registry login` to make the credentials available to all nodes"
 )

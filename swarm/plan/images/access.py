@@ -53,7 +53,7 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     owners = [find_owner_stack(name, all_stacks) for name in names]
     if any(not owner or _is_within_stacks(owner, own_stacks) for owner in owners):
         return ""
-    reason = f"belongs to the stack {min(owners)}" if owners else "is not named after a stack"
+    reason = f"belongs to the stack {min(owners)}" if owners else "has no name to identify its stack"
     example = f"{own_stacks[0]}-app" if own_stacks else "app"
     return f"image {image} is a local image that {reason}; use an image from a registry, or one named like {example}"
 

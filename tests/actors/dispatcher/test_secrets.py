@@ -96,6 +96,6 @@ async def test_only_an_open_session_gets_files(autojump_clock: trio.testing.Mock
         await here.ready()
         foreign = evolve(stale, who=caller(N2))
         for agent in (stale, foreign):
-            with pytest.raises(SwarmError, match="open a new one") as caught:
+            with pytest.raises(SwarmError, match="session is not open") as caught:
                 await get(here, agent)
             assert caught.value.code is ErrorCode.NOT_FOUND

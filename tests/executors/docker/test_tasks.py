@@ -122,7 +122,7 @@ async def test_oom_kill_is_reported_in_exit_detail(harness: DockerHarness) -> No
     async with started_controller(harness, workload) as (controller, _):
         exit = await controller.wait()
         assert exit.code == 137
-        assert "more memory" in exit.detail
+        assert "memory limit" in exit.detail
 
 
 async def test_volume_with_driver_options_is_created_and_outlives_task(harness: DockerHarness) -> None:

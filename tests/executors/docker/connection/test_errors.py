@@ -150,7 +150,7 @@ async def test_start_succeeds_if_container_runs_despite_lost_response(engine: Fa
 
 
 async def test_oom_kill_is_reported_only_with_exit_code_137(engine: FakeEngine, tmp_path: Path) -> None:
-    for code, detail in ((3, ""), (137, "more memory")):
+    for code, detail in ((3, ""), (137, "memory limit")):
         state = {"Status": "exited", "ExitCode": code, "OOMKilled": True, "Error": ""}
         engine.answers[INSPECT] = 200, {**UP, "State": state}
         exit = await executor(engine, tmp_path).controller(WORKLOAD).wait()
