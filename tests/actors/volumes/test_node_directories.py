@@ -198,5 +198,5 @@ async def test_admission_under_older_leader_rejects_only_superseded_directories(
     procedures.finish_final_pass(node.storage, "data")
     await node.directories.admit(TASK, is_starting=True)
     procedures.supersede(node.storage, "data", "", "two")
-    with pytest.raises(NotAdmitted, match="is superseded on this node"):
+    with pytest.raises(NotAdmitted, match="superseded on this node"):
         await node.directories.admit(TASK, is_starting=True)

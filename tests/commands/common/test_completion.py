@@ -87,5 +87,5 @@ def test_names_and_values_are_completed(
 
 
 def test_listing_names_of_an_unknown_kind_is_rejected(view: StoreView) -> None:
-    with pytest.raises(SwarmError, match="unknown kind 'moon'"):
+    with pytest.raises(SwarmError, match="unknown object kind 'moon'"):
         list_names(view, "moon")

@@ -68,7 +68,7 @@ def send(sender: TreeSender, receiver: TreeReceiver) -> None:
     [
         tree_files.remove,
         lambda path: disk.remove_tree(str(path)),
-        lambda path: DiskFiles(path.parent, lock=-1).remove(path.name),
+        lambda path: DiskFiles(path.parent, lock_descriptor=-1).remove(path.name),
     ],
 )
 def test_deep_tree_is_removed_without_following_links(root: Path, remove) -> None:
