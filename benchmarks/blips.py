@@ -100,7 +100,7 @@ class SimulatedDay:
         await trio.sleep(self.period_s * world.network.draw())
         began = trio.current_time()
         await world.crash(worker, power=True)
-        while sum(map(len, world.running().values())) < 2 * WORKERS:
+        while sum(map(len, world.get_running_task_ids().values())) < 2 * WORKERS:
             await trio.sleep(0.05)
         self.elsewhere_s.append(trio.current_time() - began)
         world.start(worker)

@@ -815,6 +815,7 @@ RENAMED = {
         "KIND": "DEFAULT_RUNTIME_KIND",
         "Script": "TaskScript",
         "SimulatedMachine.note": "record_event",
+        "SimulatedMachine.running": "list_running",
         "SimulatedOutput": "SimulatedLogStream",
         "always": "use_script",
     },
@@ -1000,6 +1001,7 @@ RENAMED = {
         "RESTART_PAUSE_S": "DAEMON_RESTART_DELAY_S",
         "World.fault": "record_fault",
         "World.problem": "find_problem",
+        "World.running": "get_running_task_ids",
     },
     "swarm.wire.messages.control": {
         "ServiceWhy": "ServiceExplanation",

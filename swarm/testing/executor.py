@@ -85,7 +85,7 @@ class SimulatedMachine:
             self.tasks[workload.task_id] = task
         return task
 
-    def running(self) -> list[Workload]:
+    def list_running(self) -> list[Workload]:
         """Return the workloads that are currently running."""
         return [task.workload for task in self.tasks.values() if task.is_running]
 

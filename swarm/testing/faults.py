@@ -156,7 +156,7 @@ async def remove_lost_node(world: World, node_id: str) -> None:
             await world.ask(pick_manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
-            if "have no lease" in error.text and not world.running().get(node_id):
+            if "have no lease" in error.text and not world.get_running_task_ids().get(node_id):
                 with suppress(SwarmError):  # Follow the hint in the error message.
                     await world.ask(pick_manager(world), FenceNode(node_id))
             await trio.sleep(1.0)

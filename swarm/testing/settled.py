@@ -134,7 +134,7 @@ def _find_task_leftovers(nodes: Collection[SimNode], checkers: Checkers) -> str:
     """
     for node in nodes:
         machine = node.machine.tasks
-        running = [workload.task_id for workload in machine.running()]
+        running = [workload.task_id for workload in machine.list_running()]
         if problem := checkers.files.find_memory_mismatch(checkers.store, running, machine.files.get_files_by_task()):
             return f"{node.name}: {problem}"
         leftovers = sorted(id for id in machine.tasks if checkers.store.task(id) is None)

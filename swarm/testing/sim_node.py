@@ -200,7 +200,9 @@ def find_leader(nodes: Iterable[SimNode]) -> SimNode | None:
 def map_running_tasks(nodes: Iterable[SimNode]) -> dict[str, set[str]]:
     """Return the IDs of the tasks running on each node's host, by node ID."""
     return {
-        node.node_id: {workload.task_id for workload in node.machine.tasks.running()} for node in nodes if node.node_id
+        node.node_id: {workload.task_id for workload in node.machine.tasks.list_running()}
+        for node in nodes
+        if node.node_id
     }
 
 

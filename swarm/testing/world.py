@@ -339,7 +339,7 @@ class World:
         return node.link
 
     # --- checking --------------------------------------------------------------------------------------------------
-    def running(self) -> dict[str, set[str]]:
+    def get_running_task_ids(self) -> dict[str, set[str]]:
         """Return the IDs of the tasks running on each node's host, by node ID."""
         return map_running_tasks(self.nodes.values())
 

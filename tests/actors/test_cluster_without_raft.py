@@ -160,7 +160,7 @@ class World:
         return [task for task in self.store.tasks() if task.is_live and task.status.state is TaskState.RUNNING]
 
     def on_machines(self) -> dict[str, int]:
-        return {name: len(machine.running()) for name, machine in self.machines.items()}
+        return {name: len(machine.list_running()) for name, machine in self.machines.items()}
 
 
 async def no_leader() -> Any:
@@ -176,7 +176,7 @@ async def test_service_runs_scales_and_replaces_failed_task(autojump_clock: Any)
         assert len(world.running()) == 6
         assert world.on_machines() == {"w1": 3, "w2": 3}
         # One task exits, and its slot is refilled after the restart delay.
-        victim = world.machines["w1"].running()[0]
+        victim = world.machines["w1"].list_running()[0]
         await SimulatedExecutor(world.machines["w1"]).controller(victim).terminate()
         await trio.sleep(0.5)
         assert len(world.running()) == 5
@@ -198,11 +198,11 @@ async def test_tasks_survive_agent_restart(autojump_clock: Any) -> None:
             await world.declare(WEB)
             await trio.sleep(10)
             assert world.on_machines() == {"w1": 6}
-        before = {workload.task_id for workload in world.machines["w1"].running()}
+        before = {workload.task_id for workload in world.machines["w1"].list_running()}
         await trio.sleep(3)
         async with world.worker("w1"):
             await trio.sleep(10)
-            assert {workload.task_id for workload in world.machines["w1"].running()} == before
+            assert {workload.task_id for workload in world.machines["w1"].list_running()} == before
             assert {task.id for task in world.running()} == before
 
 

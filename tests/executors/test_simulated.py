@@ -67,9 +67,9 @@ async def test_power_loss_stops_tasks_but_keeps_their_records(
     controller = harness.executor().controller(workload)
     await controller.prepare()
     await controller.start()
-    assert harness.machine.running() == [workload]
+    assert harness.machine.list_running() == [workload]
     harness.machine.power_off()
-    assert harness.machine.running() == []
+    assert harness.machine.list_running() == []
     assert (await controller.wait()).code is None
     assert await harness.executor().known_tasks() == {workload.task_id}
 
@@ -116,4 +116,4 @@ async def test_health_check_determines_start_and_failure_times(autojump_clock: M
     with pytest.raises(TaskExited, match="health check failed"):
         await controller.wait()
     assert trio.current_time() == begun + 20
-    assert machine.running() == []
+    assert machine.list_running() == []

@@ -82,7 +82,7 @@ def test_logs_of_every_node_are_readable_after_leader_changes() -> None:
             async with world.stream("m1", FollowLogs("web"), to="logs") as inlet:
                 items = [item async for item in inlet]
             assert not [item.note for item in items if item.note]
-            running = {id for ids in world.running().values() for id in ids}
+            running = {id for ids in world.get_running_task_ids().values() for id in ids}
             assert len(running) == 12 and running <= {item.line.task_id for item in items if item.line is not None}
 
     assert_no_violations("output", story)
@@ -128,9 +128,9 @@ def test_log_follower_is_notified_of_hung_node_and_resumes_when_it_returns() -> 
     async def story(world: World) -> None:
         world.script = lambda workload: TaskScript(out=("one line",))
         await boot_with_web_service(world, 3, 2, 6)
-        held = [name for name in ("w1", "w2") if world.nodes[name].machine.tasks.running()]
+        held = [name for name in ("w1", "w2") if world.nodes[name].machine.tasks.list_running()]
         hangs = held[0]
-        id = world.nodes[hangs].machine.tasks.running()[0].task_id
+        id = world.nodes[hangs].machine.tasks.list_running()[0].task_id
         async with world.stream(get_leader_name(world), FollowLogs("web", follow=True), to="logs") as inlet:
             with trio.move_on_after(20):  # existing lines are sent in timestamp order, which takes a while
                 async for item in inlet:

@@ -105,7 +105,7 @@ def test_exec_process_exits_when_the_operator_node_hangs() -> None:
 
     async def story(world: World) -> None:
         await boot_with_web_service(world, 1, 1, 2)
-        id = world.nodes["w1"].machine.tasks.running()[0].task_id
+        id = world.nodes["w1"].machine.tasks.list_running()[0].task_id
         async with run_cat(world, "m1", id) as (_, _, output):
             await output.receive()
             world.pause("m1")
@@ -128,7 +128,7 @@ def test_exec_works_without_a_leader() -> None:
         for name in others:
             await world.stop(name)
         node_id = world.nodes[alone].node_id
-        tasks = world.running()[node_id]
+        tasks = world.get_running_task_ids()[node_id]
         assert node_id and tasks
         for id in sorted(tasks):
             await assert_exec_echoes(world, alone, id)
@@ -144,7 +144,7 @@ def test_worker_can_exec_only_in_its_own_tasks() -> None:
 
     async def story(world: World) -> None:
         await boot_with_web_service(world, 1, 2, 4)
-        running_there = world.running()
+        running_there = world.get_running_task_ids()
         (own, *_), (other, *_) = (
             sorted(running_there[world.nodes["w1"].node_id]),
             sorted(running_there[world.nodes["w2"].node_id]),

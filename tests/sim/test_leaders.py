@@ -108,10 +108,10 @@ def test_drain_completes_when_the_leader_dies() -> None:
         await boot_with_web_service(world, 3, 3, 6)
         await change_node(world, "w1", availability=Availability.DRAIN)
         name, drained = get_leader_name(world), world.nodes["w1"].machine.tasks
-        assert drained.running(), "the leader dies before it is done"
+        assert drained.list_running(), "the leader dies before it is done"
         await world.crash(name)
         await trio.sleep(40)  # a replacement may have been placed on the machine that died
-        assert not drained.running()
+        assert not drained.list_running()
         world.start(name)
         await world.converge(120)
 

@@ -37,7 +37,7 @@ def test_locked_manager_neither_serves_nor_votes_until_unlocked() -> None:
         await trio.sleep(10)
         for name in ("m2", "m3"):
             node = world.nodes[name]
-            assert node.raft is None and node.machine.tasks.running()
+            assert node.raft is None and node.machine.tasks.list_running()
             status = await world.ask(name, GetNodeStatus(), to="node")
             assert status.is_locked and status.state == "locked: waiting for the unlock key"
             with pytest.raises(SwarmError, match="this manager is locked"):

@@ -29,7 +29,7 @@ from tests.sim.scenario_helpers import (
 def test_tasks_survive_mass_reconnect_with_leader_crash() -> None:
     async def story(world: World) -> None:
         await boot_with_web_service(world, 3, 30, 60)
-        running = world.running()
+        running = world.get_running_task_ids()
         for number in range(1, 31):
             assert world.network.cut(f"w{number}")
         await world.crash(get_leader_name(world))
@@ -38,7 +38,7 @@ def test_tasks_survive_mass_reconnect_with_leader_crash() -> None:
             if not node.is_up:
                 world.start(node.name)
         await world.converge(120)
-        assert world.running() == running, "none was away for so long that its tasks were replaced"
+        assert world.get_running_task_ids() == running, "none was away for so long that its tasks were replaced"
 
     assert_linearizable("stampede", story)
 
@@ -46,11 +46,11 @@ def test_tasks_survive_mass_reconnect_with_leader_crash() -> None:
 def test_tasks_survive_a_hundred_workers_reconnecting_at_once() -> None:
     async def story(world: World) -> None:
         await boot_with_web_service(world, 3, 100, 100)
-        running = world.running()
+        running = world.get_running_task_ids()
         for number in range(1, 101):
             assert world.network.cut(f"w{number}")
         await world.converge(120)
-        assert world.running() == running, "none was away for so long that its tasks were replaced"
+        assert world.get_running_task_ids() == running, "none was away for so long that its tasks were replaced"
 
     assert_no_violations("hundred", story)
 
@@ -65,7 +65,7 @@ def test_node_keeps_working_after_a_failed_leave() -> None:
         await world.nodes["m1"].ready.wait()
         await update_web_service(world, make_web_spec(8))
         await world.converge(120)
-        assert world.nodes["w1"].machine.tasks.running()
+        assert world.nodes["w1"].machine.tasks.list_running()
 
     assert_no_violations("could not leave", story)
 
@@ -81,7 +81,7 @@ def test_node_leaves_despite_long_stop_grace_period() -> None:
         await world.converge(60, stays_s=1)
         await world.leave("w1")
         assert trio.current_time() > 180
-        assert not world.nodes["w1"].machine.tasks.running()
+        assert not world.nodes["w1"].machine.tasks.list_running()
 
     assert_no_violations("slow to stop", story)
 
@@ -120,7 +120,7 @@ def test_runtime_failures_only_delay_an_update_and_a_drain() -> None:
         await update_web_service(world, make_web_spec(12, "three"))
         await world.converge(120)
         assert len(taken) == len(ways)
-        assert is_updated(world) and not world.nodes["w1"].machine.tasks.running()
+        assert is_updated(world) and not world.nodes["w1"].machine.tasks.list_running()
 
     assert_linearizable("runtimes fail", story)
 

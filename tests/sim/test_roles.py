@@ -272,11 +272,11 @@ def test_cluster_suspended_for_months_recovers_by_itself() -> None:
         patient = evolve(make_web_spec(4), replace_after_s=300)  # renewing takes up to two minutes
         await update_web_service(world, patient)
         await world.converge(60)
-        running = world.running()
+        running = world.get_running_task_ids()
         for node in world.nodes.values():
             node.machine.clock.skew_s += 100 * 86400.0
         await trio.sleep(120)
-        assert world.running() == running
+        assert world.get_running_task_ids() == running
         await update_web_service(world, evolve(patient, mode=Replicated(6)))
         await world.converge(60)
 

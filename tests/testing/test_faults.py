@@ -71,6 +71,6 @@ def test_convergence_waits_until_managers_know_a_runtime_has_recovered() -> None
         await world.converge(within_s=60)
         await world.ask("m1", CreateService(ServiceSpec("all", TaskSpec(ProcessSpec(("work",))), Global())))
         await trio.sleep(10)
-        assert node.machine.tasks.running()
+        assert node.machine.tasks.list_running()
 
     assert run_world("runtime", story).violations == []

@@ -125,7 +125,9 @@ class SimImageMover:
             case transfer.ReleaseImage():
                 return transfer.ImageRemoval(await self._delete_image(request.digest))
             case transfer.ListUnusedImages():
-                used = {_get_image_digest(workload.spec.task.runtime) for workload in self._machine.tasks.running()}
+                used = {
+                    _get_image_digest(workload.spec.task.runtime) for workload in self._machine.tasks.list_running()
+                }
                 unused = [image for image in images.values() if image.id not in used]
                 return transfer.UnusedLocalImages(
                     tuple([transfer.UnusedImage(image.id, (image.name,), image.size_bytes) for image in unused])
@@ -155,7 +157,9 @@ class SimImageMover:
         # A deletion that the engine has started cannot be stopped, even if an operator deploys the image in the meantime.
         was_needed = digest in find_image_consumers(self._world.checkers.store)
         await trio.sleep(self._world.entropy.uniform(*DELETION_TIME_RANGE_S))
-        if any(_get_image_digest(workload.spec.task.runtime) == digest for workload in self._machine.tasks.running()):
+        if any(
+            _get_image_digest(workload.spec.task.runtime) == digest for workload in self._machine.tasks.list_running()
+        ):
             return False
         self._machine.images.pop(digest, None)
         store = self._world.checkers.store

@@ -51,7 +51,7 @@ async def exec_in_each_slot(world: World) -> None:
     manager = get_leader_name(world)
     for slot in range(1, 5):
         await _exec_in_slot(world, manager, slot)
-    (own,) = world.nodes[manager].machine.tasks.running()
+    (own,) = world.nodes[manager].machine.tasks.list_running()
     for name in ("m1", "m2", "m3"):
         if name != manager:
             await world.stop(name)

@@ -72,7 +72,7 @@ async def never_twice(world: World, cases: int = CASES) -> None:
     await world.ask("m1", CreateService(once))
     await world.converge(60, stays_s=1)
     for case in range(cases):
-        holders = [node for node in world.nodes.values() if node.machine.tasks.running()]
+        holders = [node for node in world.nodes.values() if node.machine.tasks.list_running()]
         node = holders[draw(0, len(holders) - 1)] if holders and draw(0, 3) else pick_victim(world)
         others = [name for name in world.nodes if name != node.name]
         for_s = uniform(3, 60)

@@ -71,7 +71,7 @@ async def rebalance_onto_late_node(world: World) -> None:
 
     def running() -> Counter[str]:
         """Count the running tasks of `web` by node."""
-        tasks = [work for node in world.nodes.values() for work in node.machine.tasks.running()]
+        tasks = [work for node in world.nodes.values() for work in node.machine.tasks.list_running()]
         return Counter(str(work.node_id) for work in tasks if work.spec.name == "web")
 
     for number in range(MOVES_MAX + 1):

@@ -63,7 +63,7 @@ async def autoscale_under_faults(world: World) -> None:
     demand = 1.0
 
     def running() -> int:
-        return sum(len(node.machine.tasks.running()) for node in world.nodes.values())
+        return sum(len(node.machine.tasks.list_running()) for node in world.nodes.values())
 
     def cores(workload: Workload) -> float:
         return min(1.0, demand / max(1, running()))

@@ -92,7 +92,7 @@ async def start_services_in_order(world: World) -> None:
         return TaskScript()
 
     def is_up() -> bool:
-        running = [work for node in world.nodes.values() for work in node.machine.tasks.running()]
+        running = [work for node in world.nodes.values() for work in node.machine.tasks.list_running()]
         return any(work.spec.name == "db" for work in running)
 
     async def watch() -> None:

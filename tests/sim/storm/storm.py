@@ -241,7 +241,7 @@ class Storm:
 
     async def _drain_one(self, world: World) -> None:
         """Drain the busiest node for the rest of the scenario. Its tasks must move elsewhere as far as capacity allows."""
-        busiest = max(world.nodes.values(), key=lambda node: len(node.machine.tasks.running()))
+        busiest = max(world.nodes.values(), key=lambda node: len(node.machine.tasks.list_running()))
         while True:
             node = (await world.ask(pick_manager(world), GetNode(busiest.node_id))).node
             spec = evolve(node.spec, availability=Availability.DRAIN)

@@ -47,7 +47,7 @@ async def test_temporary_lease_error_delays_the_task_without_busy_retries(autoju
         assert bench.dispatcher.statuses[TaskId("a")].error == "the engine restarts"
         assert len(bench.dispatcher.leases) < 20
         await trio.sleep(60)
-        assert [each.task_id for each in bench.machine.running()] == ["a"]
+        assert [each.task_id for each in bench.machine.list_running()] == ["a"]
 
 
 async def test_hanging_lease_call_does_not_expire_the_leases_of_other_tasks(autojump_clock: Any) -> None:
@@ -63,7 +63,7 @@ async def test_hanging_lease_call_does_not_expire_the_leases_of_other_tasks(auto
         await trio.sleep(10)
         await bench.send(task("b", service="ledger"))
         await trio.sleep(100)
-        assert [each.task_id for each in bench.machine.running()] == ["a"]
+        assert [each.task_id for each in bench.machine.list_running()] == ["a"]
         assert bench.dispatcher.states("a")[-1] is S.RUNNING
 
 
@@ -93,7 +93,7 @@ def make_unguarded_bench(script: TaskScript | None = None) -> Bench:
 
 
 def list_running(bench: Bench) -> list[str]:
-    return sorted(workload.task_id for workload in bench.machine.running())
+    return sorted(workload.task_id for workload in bench.machine.list_running())
 
 
 @pytest.mark.parametrize("is_stopping", [False, True])

@@ -32,7 +32,7 @@ async def test_tasks_outlive_the_agent_and_are_adopted(autojump_clock: Any) -> N
     bench.dispatcher.first = (bench.assignments(*tasks, full=True),)
     async with bench.agent():
         await trio.sleep(5)
-    assert len(bench.machine.running()) == 2
+    assert len(bench.machine.list_running()) == 2
     await trio.sleep(100)  # b exits while no agent is running
     committed = evolve(bench.dispatcher.statuses[TaskId("a")], applied_at=Instant(1), running_at=Instant(2))
     bench.dispatcher = FakeDispatcher()
@@ -75,7 +75,7 @@ async def test_unrecorded_task_is_stopped_if_the_managers_consider_it_finished(
     bench.dispatcher.first = (bench.assignments(kept, given_up, full=True),)
     async with bench.agent():
         await trio.sleep(5)
-    assert len(bench.machine.running()) == 2
+    assert len(bench.machine.list_running()) == 2
     bench.store.tasks.clear()
     rejected = evolve(given_up, desired=S.SHUTDOWN, status=TaskStatus(S.REJECTED))
     running = evolve(kept, status=TaskStatus(S.RUNNING))
@@ -90,10 +90,10 @@ async def test_unrecorded_task_is_stopped_if_the_managers_consider_it_finished(
             context.setattr(SimulatedExecutor, "known_tasks", away)
             async with bench.agent():
                 await trio.sleep(5)
-        assert len(bench.machine.running()) == 2
+        assert len(bench.machine.list_running()) == 2
     async with bench.agent():
         await trio.sleep(5)
-        assert [workload.task_id for workload in bench.machine.running()] == ["kept"]
+        assert [workload.task_id for workload in bench.machine.list_running()] == ["kept"]
 
 
 @frozen

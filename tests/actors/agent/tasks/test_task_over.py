@@ -59,7 +59,7 @@ async def test_task_with_unknown_state_is_killed_before_it_is_marked_failed(
             await trio.sleep(answers_at - 1)
             status = bench.dispatcher.statuses[A]
             assert status.state is S.RUNNING and "may still be running on this node: no answer" in status.error
-            assert bench.machine.running()
+            assert bench.machine.list_running()
         await trio.sleep(60)
         assert bench.dispatcher.statuses[A].state is S.FAILED
         assert bench.did("a") == ["prepared", "started", "killed"], "its output stays"
@@ -91,13 +91,13 @@ async def test_running_task_rejected_after_an_upgrade_is_stopped(autojump_clock:
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(5)
-    assert bench.machine.running()
+    assert bench.machine.list_running()
     bench.executor_class = StricterExecutor
     async with bench.agent():
         await trio.sleep(5)
         status = bench.dispatcher.statuses[A]
         assert (status.state, status.error) == (S.FAILED, "unknown placeholder")
-        assert not bench.machine.running()
+        assert not bench.machine.list_running()
 
 
 class PartialStartExecutor(SimulatedExecutor):
@@ -113,4 +113,4 @@ async def test_partially_failed_start_leaves_nothing_running(autojump_clock: Any
     async with bench.agent():
         await trio.sleep(5)
         assert bench.dispatcher.statuses[A].state is S.FAILED
-        assert not bench.machine.running()
+        assert not bench.machine.list_running()

@@ -180,7 +180,7 @@ async def test_orphaned_tasks_are_removed_after_the_first_full_assignment(autoju
     await stray.start()
     async with bench.agent():
         await trio.sleep(5)
-        assert len(bench.machine.running()) == 1  # the node has not received its assignments yet
+        assert len(bench.machine.list_running()) == 1  # the node has not received its assignments yet
         await bench.send(task("a"), full=True)
         await trio.sleep(5)
-        assert [workload.task_id for workload in bench.machine.running()] == ["a"]
+        assert [workload.task_id for workload in bench.machine.list_running()] == ["a"]

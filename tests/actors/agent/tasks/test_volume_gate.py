@@ -27,6 +27,6 @@ async def test_refused_task_shows_the_reason_and_starts_soon_after_admission(
         await trio.sleep(99)
         status = bench.dispatcher.statuses[TaskId("a")]
         assert (status.state, status.error) == (S.STARTING if refuses_start else S.PREPARING, "volume data is on w2")
-        assert not bench.machine.running()
+        assert not bench.machine.list_running()
         await trio.sleep(5)
         assert bench.dispatcher.states("a")[-1] is S.RUNNING

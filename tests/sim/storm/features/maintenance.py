@@ -47,7 +47,7 @@ class Fencing(Feature):
     async def fence(self) -> None:
         """Fence a node whose machine is down and runs nothing. Fencing any other would be the operator's mistake."""
         nodes = [node for node in self.world.nodes.values() if node.node_id and not node.is_up]
-        node = self.draw.pick([node for node in nodes if not node.machine.tasks.running()])
+        node = self.draw.pick([node for node in nodes if not node.machine.tasks.list_running()])
         await self.story.ask(FenceNode(node.node_id))
 
     async def _switch_off_and_fence(self, world: World) -> None:
@@ -59,7 +59,7 @@ class Fencing(Feature):
         with trio.move_on_after(DOWN_S), suppress(SwarmError):
             while (record := self.store.node(id)) is not None and record.status.state is not NodeState.DOWN:
                 await trio.sleep(0.5)
-            if not node.is_up and not node.machine.tasks.running():  # another fault may have started it
+            if not node.is_up and not node.machine.tasks.list_running():  # another fault may have started it
                 await self.story.ask(FenceNode(id))
                 world.checkers.probe("node fenced")
         await trio.sleep(self.draw.uniform(0.1, 10.0))

@@ -383,7 +383,7 @@ class Volumes(Feature):
         with trio.move_on_after(DOWN_S), suppress(SwarmError):
             while (record := self.store.node(id)) is not None and record.status.state is not NodeState.DOWN:
                 await trio.sleep(0.5)
-            if not node.is_up and not node.machine.tasks.running():  # another fault may have started it
+            if not node.is_up and not node.machine.tasks.list_running():  # another fault may have started it
                 await self.story.ask(FenceNode(id))
         await trio.sleep(self.draw.uniform(0.1, 15.0))
         self._restart(node)
