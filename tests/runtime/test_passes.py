@@ -79,7 +79,8 @@ async def test_patient_actors_woken_together_run_in_separate_passes() -> None:
         assert len(set((await record_passes(Patient, in_a_step=in_a_step)).values())) == 3
 
 
-async def test_ordinary_actors_woken_together_run_in_same_pass() -> None:
+async def test_ordinary_actors_woken_together_run_in_same_pass(mock_clock: trio.testing.MockClock) -> None:
+    # The clock is frozen, because on a real clock a preemption can use up the time budget of the step.
     for in_a_step in (True, False):
         assert len(set((await record_passes(Prompt, in_a_step=in_a_step)).values())) == 1
 
