@@ -14,8 +14,9 @@ from swarm.wire.registry import NODES, At, wire_message
 
 @frozen
 class CsiAssignment:
-    """A CSI volume, together with the parameters that its plugin needs. Of the volume's claims, only the receiving
-    node's claim is included.
+    """A CSI volume that is assigned to a node, with the parameters that the node's CSI plugin needs.
+
+    `volume` includes only that node's claim on the volume, not the claims of other nodes.
     """
 
     volume: CsiVolume

@@ -120,8 +120,9 @@ class LogStore(Protocol):
         ...
 
     async def compact(self, last_discarded_index: Index) -> None:
-        """Delete the entries before `last_discarded_index`. The entry at `last_discarded_index` is kept so that its
-        term is known. Raises `LogWriteFailed`.
+        """Delete the entries before `last_discarded_index`. Raises `LogWriteFailed`.
+
+        Raft also treats the entry at that index as discarded, but still needs its term, so it stays in storage.
         """
         ...
 
