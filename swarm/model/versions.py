@@ -103,7 +103,9 @@ ACCESS_CONTROL_VERSION = 8
 
 An older node runs confined tasks without checking them.
 """
-VERSION = ACCESS_CONTROL_VERSION
+RELEASES_VERSION = 9
+"""The version that added stacks and their releases to the store. Older managers do not know these objects."""
+VERSION = RELEASES_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
 """
