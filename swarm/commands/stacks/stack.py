@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
-from collections.abc import Iterator, Sequence
-from enum import StrEnum
+from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from attrs import evolve, frozen
@@ -23,10 +20,11 @@ from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape
 from swarm.commands.compose.source.text import ComposeError, Value
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.commands.secrets import warn_about_trailing_newline
-from swarm.commands.services.image_digests import add_registry_credentials, get_container, replace_image, resolve_image
 from swarm.commands.services.service_list import SERVICE_LISTING
 from swarm.commands.services.services import update_service_spec
 from swarm.commands.services.tasks import print_tasks
+from swarm.commands.stacks.images import ResolveImagePolicy as ResolveImagePolicy
+from swarm.commands.stacks.images import build_images, pin_images
 from swarm.commands.stacks.plan import (
     ChangeService,
     ClusterInventory,
@@ -44,32 +42,12 @@ from swarm.commands.stacks.plan import (
     summarize_stacks,
 )
 from swarm.commands.stacks.sources import load_compose_files, read_file
-from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
-from swarm.model.image import add_default_tag, format_image_name
 from swarm.model.objects import Service
-from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
-from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWriteResult, UpdateService
+from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWriteResult
 from swarm.wire.messages.networks import CreateNetworkResult, ListNetworks, RemoveNetworks
 from swarm.wire.messages.secrets import CreateFile, ListFiles, RemoveFiles, UpdateFile, UpdateFileResult
 from swarm.wire.messages.volumes import ListVolumes
-
-COMPOSE_PLUGIN = ("docker", "compose")
-COMPOSE_PROGRAM = ("docker-compose",)
-LOGIN_CHECK_TIMEOUT_S = 20.0
-"""Seconds to wait for a manager to compare registry credentials with the stored credentials. The timeout is long enough
-for a leader election.
-"""
-
-
-class ResolveImagePolicy(StrEnum):
-    """Specifies when to query the registry for the current digest of a tag."""
-
-    ALWAYS = "always"
-    CHANGED = "changed"
-    """Resolve only if the service's image name has changed."""
-    NEVER = "never"
 
 
 @frozen
@@ -144,9 +122,15 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         for text in errors[:-1]:
             output.note(f"error: {text}")
         exit_with_error(errors[-1])
-    stack = evolve(stack, services=tuple(_resolve_images(context, stack, inventory, options)))
-    if options.with_auth:
-        stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, inventory)))
+    stack = pin_images(
+        context,
+        stack,
+        [view.service for view in inventory.services],
+        resolve=options.resolve,
+        with_auth=options.with_auth,
+        build=options.build,
+        plan=options.plan,
+    )
     previews = [
         (update, context.ask(evolve(update, plan_only=True, leave=())))
         for update in build_file_updates(stack, inventory)
@@ -222,60 +206,6 @@ def _send_step_request(context: Context, request: StepRequest) -> object:
             context, request.id, lambda stored: merge_with_stored_spec(stored, request.wanted, request.stale), False
         )
     return context.ask(request)
-
-
-def _resolve_images(
-    context: Context, stack: Stack, inventory: ClusterInventory, options: DeployOptions
-) -> Iterator[ServiceSpec]:
-    """Yield the stack's service specs, with registry credentials and current image digests added. The registry is
-    queried once per image.
-    """
-    stored = {view.service.spec.name: view.service.spec.task.runtime for view in inventory.services}
-    resolved: dict[str, str] = {}
-    silent: set[str] = set()
-    for described in stack.services:
-        spec = add_registry_credentials(described) if options.with_auth else described
-        image, before = get_container(spec).image, stored.get(spec.name)
-        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
-        if options.resolve is ResolveImagePolicy.ALWAYS or (options.resolve is ResolveImagePolicy.CHANGED and is_new):
-            if image not in resolved:
-                resolved[image] = get_container(resolve_image(context, spec, silent, plan_only=options.plan)).image
-                if not options.plan and described.name in stack.built and "@" not in resolved[image]:
-                    hint = f"run `docker compose -p {stack.name} build`, or add --build"
-                    exit_with_error(
-                        f"image {resolved[image]} is not on this machine, and no registry has it", hint=hint
-                    )
-            spec = replace_image(spec, resolved[image])
-        yield spec
-
-
-def _omit_unchanged_logins(context: Context, stack: Stack, inventory: ClusterInventory) -> Iterator[ServiceSpec]:
-    """Yield the stack's service specs, omitting registry credentials that the cluster already stores but hides from
-    this user.
-
-    The command cannot read hidden credentials, so it asks a manager to compare them. A service that is deployed without
-    credentials keeps its stored credentials.
-    """
-    stored = {view.service.spec.name: view.service for view in inventory.services}
-    for spec in stack.services:
-        service, login = stored.get(spec.name), get_registry_auth(spec)
-        is_hidden = service is not None and get_registry_auth(service.spec) == HIDDEN_REGISTRY_AUTH
-        yield (
-            replace_registry_auth(spec, "")
-            if service and login and is_hidden and _has_registry_login(context, service, login)
-            else spec
-        )
-
-
-def _has_registry_login(context: Context, service: Service, login: str) -> bool:
-    request = UpdateService(service.id, service.version, replace_registry_auth(service.spec, login), plan_only=True)
-    try:
-        return (
-            get_registry_auth(context.ask_or_raise(request, LOGIN_CHECK_TIMEOUT_S).service.spec)
-            == UNCHANGED_REGISTRY_AUTH
-        )
-    except SwarmError:
-        return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
 # --- reading and removing ------------------------------------------------------------------------------------------
@@ -367,36 +297,3 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
             context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
-
-
-def build_images(stack: str, files: Sequence[str]) -> None:
-    """Build the stack's images under the names that the stack expects. Exit with an error if that fails."""
-    if "standard input" in files:
-        exit_with_error("--build needs a file: standard input has already been read")
-    command = [
-        *_find_compose_command(),
-        "-p",
-        stack.lower(),
-        *(word for file in files for word in ("-f", file)),
-        "build",
-    ]
-    output.note(f"$ {' '.join(command)}")
-    done = subprocess.run(command, check=False)
-    if done.returncode:
-        exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
-
-
-def _find_compose_command() -> tuple[str, ...]:
-    """Return the command that runs Docker Compose on this host."""
-    if (
-        shutil.which(COMPOSE_PLUGIN[0])
-        and not subprocess.run([*COMPOSE_PLUGIN, "version"], capture_output=True, check=False).returncode
-    ):
-        return COMPOSE_PLUGIN
-    if not shutil.which(COMPOSE_PROGRAM[0]):
-        hint = (
-            "install Docker Compose, or run `docker build -t STACK-SERVICE DIRECTORY` for each service and deploy "
-            "without --build"
-        )
-        exit_with_error("--build needs Docker Compose, which is not installed here", hint=hint)
-    return COMPOSE_PROGRAM

@@ -10,7 +10,7 @@ from attrs import evolve, frozen
 
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.commands.common.progress import WaitOptions
-from swarm.commands.stacks import stack
+from swarm.commands.stacks import images, stack
 from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
 from swarm.model.hidden import get_registry_auth, replace_registry_auth
 from swarm.model.users import User, UserRole
@@ -47,7 +47,7 @@ def test_deploy_updates_only_for_a_different_login(
     file.write_text(WEB)
 
     def deploy(login: str) -> None:
-        monkeypatch.setattr(stack, "add_registry_credentials", lambda spec: replace_registry_auth(spec, login))
+        monkeypatch.setattr(images, "add_registry_credentials", lambda spec: replace_registry_auth(spec, login))
         options = DeployOptions(resolve=ResolveImagePolicy.NEVER, with_auth=bool(login))
         stack.deploy(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
 

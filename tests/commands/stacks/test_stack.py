@@ -14,6 +14,7 @@ from attrs import evolve, field, frozen
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.export import STACK_IMAGE_LABEL
+from swarm.commands.stacks import images as stack_images
 from swarm.commands.stacks import stack
 from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
 from swarm.model.ids import FileNumber, NodeId, ServiceId
@@ -269,7 +270,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
         image = f"{runtime.image}:latest@{digest}"
         return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, image=image)))
 
-    monkeypatch.setattr(stack, "resolve_image", resolved)
+    monkeypatch.setattr(stack_images, "resolve_image", resolved)
     Path("compose.yaml").write_text("services: {a: {image: app}, b: {image: app}}")
     expected = {ResolveImagePolicy.ALWAYS: 1, ResolveImagePolicy.CHANGED: 0, ResolveImagePolicy.NEVER: 0}
     for resolve, count in expected.items():
@@ -288,7 +289,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
 def test_unbuilt_image_error_suggests_the_build_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(stack, "resolve_image", lambda _, spec, *__, plan_only: spec)
+    monkeypatch.setattr(stack_images, "resolve_image", lambda _, spec, *__, plan_only: spec)
     Path("compose.yaml").write_text("services: {web: {build: .}}")
     with pytest.raises(SystemExit):
         stack.deploy(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))

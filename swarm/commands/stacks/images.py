@@ -1,0 +1,150 @@
+"""Builds the images of a stack, uploads them to the cluster, and pins the stack's services to them."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+
+from attrs import evolve
+
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.compose.stack import Stack
+from swarm.commands.services.image_digests import add_registry_credentials, get_container, replace_image, resolve_image
+from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
+from swarm.model.image import add_default_tag, format_image_name
+from swarm.model.objects import Service
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.control import UpdateService
+
+COMPOSE_PLUGIN = ("docker", "compose")
+COMPOSE_PROGRAM = ("docker-compose",)
+LOGIN_CHECK_TIMEOUT_S = 20.0
+"""Seconds to wait for a manager to compare registry credentials with the stored credentials. The timeout is long enough
+for a leader election.
+"""
+
+
+class ResolveImagePolicy(StrEnum):
+    """Specifies when to query the registry for the current digest of a tag."""
+
+    ALWAYS = "always"
+    CHANGED = "changed"
+    """Resolve only if the service's image name has changed."""
+    NEVER = "never"
+
+
+def pin_images(
+    context: Context,
+    stack: Stack,
+    services: Sequence[Service],
+    *,
+    resolve: ResolveImagePolicy,
+    with_auth: bool,
+    build: bool,
+    plan: bool,
+) -> Stack:
+    """Return the stack with its images uploaded and pinned, and with registry credentials added if `with_auth` is set.
+
+    `services` are the services that the cluster stores now. `build` says that `build_images` has run, or would have
+    run without `plan`. With `plan`, nothing is uploaded.
+    """
+    stack = evolve(stack, services=tuple(_resolve_images(context, stack, services, resolve, with_auth, plan)))
+    if with_auth:
+        stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))
+    return stack
+
+
+def _resolve_images(
+    context: Context,
+    stack: Stack,
+    services: Sequence[Service],
+    resolve: ResolveImagePolicy,
+    with_auth: bool,
+    plan: bool,
+) -> Iterator[ServiceSpec]:
+    """Yield the stack's service specs, with registry credentials and current image digests added. The registry is
+    queried once per image.
+    """
+    stored = {service.spec.name: service.spec.task.runtime for service in services}
+    resolved: dict[str, str] = {}
+    silent: set[str] = set()
+    for described in stack.services:
+        spec = add_registry_credentials(described) if with_auth else described
+        image, before = get_container(spec).image, stored.get(spec.name)
+        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
+        if resolve is ResolveImagePolicy.ALWAYS or (resolve is ResolveImagePolicy.CHANGED and is_new):
+            if image not in resolved:
+                resolved[image] = get_container(resolve_image(context, spec, silent, plan_only=plan)).image
+                if not plan and described.name in stack.built and "@" not in resolved[image]:
+                    hint = f"run `docker compose -p {stack.name} build`, or add --build"
+                    exit_with_error(
+                        f"image {resolved[image]} is not on this machine, and no registry has it", hint=hint
+                    )
+            spec = replace_image(spec, resolved[image])
+        yield spec
+
+
+def _omit_unchanged_logins(context: Context, stack: Stack, services: Sequence[Service]) -> Iterator[ServiceSpec]:
+    """Yield the stack's service specs, omitting registry credentials that the cluster already stores but hides from
+    this user.
+
+    The command cannot read hidden credentials, so it asks a manager to compare them. A service that is deployed without
+    credentials keeps its stored credentials.
+    """
+    stored = {service.spec.name: service for service in services}
+    for spec in stack.services:
+        service, login = stored.get(spec.name), get_registry_auth(spec)
+        is_hidden = service is not None and get_registry_auth(service.spec) == HIDDEN_REGISTRY_AUTH
+        yield (
+            replace_registry_auth(spec, "")
+            if service and login and is_hidden and _has_registry_login(context, service, login)
+            else spec
+        )
+
+
+def _has_registry_login(context: Context, service: Service, login: str) -> bool:
+    request = UpdateService(service.id, service.version, replace_registry_auth(service.spec, login), plan_only=True)
+    try:
+        return (
+            get_registry_auth(context.ask_or_raise(request, LOGIN_CHECK_TIMEOUT_S).service.spec)
+            == UNCHANGED_REGISTRY_AUTH
+        )
+    except SwarmError:
+        return False  # Sending the login again is harmless, and the update reports any lasting error.
+
+
+def build_images(stack: str, files: Sequence[str]) -> None:
+    """Build the stack's images under the names that the stack expects. Exit with an error if that fails."""
+    if "standard input" in files:
+        exit_with_error("--build needs a file: standard input has already been read")
+    command = [
+        *_find_compose_command(),
+        "-p",
+        stack.lower(),
+        *(word for file in files for word in ("-f", file)),
+        "build",
+    ]
+    output.note(f"$ {' '.join(command)}")
+    done = subprocess.run(command, check=False)
+    if done.returncode:
+        exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
+
+
+def _find_compose_command() -> tuple[str, ...]:
+    """Return the command that runs Docker Compose on this host."""
+    if (
+        shutil.which(COMPOSE_PLUGIN[0])
+        and not subprocess.run([*COMPOSE_PLUGIN, "version"], capture_output=True, check=False).returncode
+    ):
+        return COMPOSE_PLUGIN
+    if not shutil.which(COMPOSE_PROGRAM[0]):
+        hint = (
+            "install Docker Compose, or run `docker build -t STACK-SERVICE DIRECTORY` for each service and deploy "
+            "without --build"
+        )
+        exit_with_error("--build needs Docker Compose, which is not installed here", hint=hint)
+    return COMPOSE_PROGRAM
