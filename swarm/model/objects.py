@@ -240,13 +240,19 @@ class Service:
     """The most recent runs of a job, newest last."""
     due_after: Instant = NEVER
     """The time up to which all scheduled runs have been handled. It is written atomically with the run that is started."""
+    is_dormant: bool = False
+    """Whether a job without a schedule waits for somebody to start its next run. Runs in progress continue.
+
+    This is the case if its schedule was removed, if its spec was stored without a run, or if its last run exceeded the
+    time limit. The next run clears the flag.
+    """
 
     @property
     def active_iterations(self) -> tuple[int, ...]:
-        """The job iterations whose tasks may start. For a job without a cron schedule, this is always the latest
-        iteration, even if that iteration has already ended.
+        """The job iterations whose tasks may start. Unless the job has a schedule or is dormant, this is the latest
+        iteration even after its run has ended, so that a node that joins later gets its task of a global job.
         """
-        if self.spec.schedule is None:
+        if self.spec.schedule is None and not self.is_dormant:
             return (self.job_iteration,)
         return tuple([run.number - 1 for run in self.runs if run.state is RunState.RUNNING])
 

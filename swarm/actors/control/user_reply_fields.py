@@ -323,7 +323,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ServiceView: _build_field_rules("service running desired completed addresses keeps_failing", set_aside=filter_text),
     Service: _build_field_rules(
         "id spec revision previous update_status job_iteration last_execution created_at updated_at version numbers "
-        "runs due_after"
+        "runs due_after is_dormant"
     ),
     UpdateStatus: _build_field_rules("state started_at completed_at total failed", message=filter_text),
     JobRun: _build_field_rules("number state due_at started_at ended_at exit_code by times", note=filter_text),

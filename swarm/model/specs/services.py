@@ -289,7 +289,7 @@ class ServiceSpec:
     after: tuple[Dependency, ...] = ()
     """The dependencies that each task waits for before it starts."""
     schedule: CronSchedule | None = None
-    """A job's cron schedule. Without one, the job runs once each time it is created or updated."""
+    """A job's cron schedule. Without one, the job runs when it is created and when its work is changed."""
     autoscale: Autoscale | None = None
     """The settings by which the managers adjust the number of replicas, if any."""
     at_most_one: bool = False

@@ -10,6 +10,7 @@ from swarm.model.cron.runs import RUN_HISTORY_MAX, STARTED_BY_SCHEDULE, JobRun, 
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service
 from swarm.model.specs import CronSchedule, OverlapPolicy
+from swarm.model.store.view import StoreView
 from swarm.plan.cron.run_status import JobRunOutcome
 
 STILL_RUNNING_SKIP_REASON = "the previous run was still in progress"
@@ -18,6 +19,7 @@ CONCURRENT_RUNS_MAX = 100
 fill the cluster.
 """
 MISSED_DEADLINE_SKIP_REASON = "there was no leader before the deadline"
+SCHEDULE_STOPPED_SKIP_REASON = "the schedule was paused or removed"
 LATE_RUN_TOLERANCE_S = 10.0
 """The delay in seconds that is always tolerated when starting a scheduled run, even if the run's deadline is shorter.
 The leader may be busy or newly elected.
@@ -58,8 +60,30 @@ def request_run(
 def start_run(service: Service, now: Instant, *, started_by: str, due_at: Instant = NEVER) -> Service:
     """Return the service with a new run started. The `jobs` planner then creates its tasks."""
     iteration = service.job_iteration + 1 if service.last_execution else service.job_iteration
-    service = evolve(service, job_iteration=iteration, last_execution=now)
+    service = evolve(service, job_iteration=iteration, last_execution=now, is_dormant=False)
     return replace_runs(service, [*service.runs, JobRun(iteration + 1, due_at=due_at, started_at=now, by=started_by)])
+
+
+def record_current_run(view: StoreView, service: Service, now: Instant) -> Service:
+    """Return the service with a record of its latest run. A run that a service update starts has no record at first."""
+    number = service.job_iteration + 1
+    if not service.last_execution or any(run.number == number for run in service.runs):
+        return service
+    service = stop_open_runs(service, now, "the job was changed")
+    revision = view.revision(service.id, service.revision)
+    run = JobRun(number, started_at=service.last_execution, by="" if revision is None else revision.author)
+    return replace_runs(service, [*service.runs, run])
+
+
+def cancel_queued_scheduled_run(service: Service) -> Service:
+    """Skip the run that the schedule has queued, if any. A run that a user has queued stays in the queue."""
+    runs = [
+        evolve(run, state=RunState.SKIPPED, note=SCHEDULE_STOPPED_SKIP_REASON)
+        if run.state is RunState.WAITING and run.by == STARTED_BY_SCHEDULE
+        else run
+        for run in service.runs
+    ]
+    return replace_runs(service, runs)
 
 
 def start_queued_run(service: Service, now: Instant) -> Service:
@@ -96,7 +120,8 @@ def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
     history = list(runs)
     surplus = sum(not run.is_open for run in history) - RUN_HISTORY_MAX
     for run in tuple(history):
-        if surplus > 0 and not run.is_open:
+        # Without its record, `record_current_run` would take the latest run for a new one and reopen it.
+        if surplus > 0 and not run.is_open and run.number != service.job_iteration + 1:
             history.remove(run)
             surplus -= 1
     return service if tuple(history) == service.runs else evolve(service, runs=tuple(history))

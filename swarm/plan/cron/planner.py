@@ -97,6 +97,8 @@ class RunsPlanner:
                 changed, schedule = _update_run_records(view, service, memory, now), service.spec.schedule
                 if schedule is not None and schedule.is_paused:  # no next run would end the wait for lost nodes
                     changed = _fail_runs_on_lost_nodes(view, changed, now)
+                if schedule is None or schedule.is_paused:
+                    changed = history.cancel_queued_scheduled_run(changed)
                 changed = history.start_queued_run(changed, now)
                 if schedule is not None and not schedule.is_paused:
                     changed, next_at = _start_due_run(view, changed, schedule, now)
@@ -115,13 +117,7 @@ def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, n
     """Return the service with its run history brought up to date. Add a record for a run that was started by a service
     update, and mark the runs that have finished.
     """
-    number = service.job_iteration + 1 if service.last_execution else 0
-    if number and all(run.number != number for run in service.runs):
-        service = history.stop_open_runs(service, now, "the job was changed")
-        by = revision.author if (revision := view.revision(service.id, service.revision)) is not None else ""
-        service = history.replace_runs(
-            service, [*service.runs, JobRun(number, started_at=service.last_execution, by=by)]
-        )
+    service = history.record_current_run(view, service, now)
     runs: list[JobRun] = []
     for run in service.runs:
         if run.state is RunState.RUNNING:

@@ -12,6 +12,7 @@ from collections.abc import Collection, Generator
 from itertools import chain
 from typing import TypeAlias
 
+from swarm.model.cron.runs import RunState
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
@@ -101,6 +102,8 @@ def _examine_service(
     if service.spec.schedule is not None:
         text = "the schedule is paused" if service.spec.schedule.is_paused else "runs on its schedule"
         return ServiceProgress(service_id, _MODE_NAMES[type(service.spec.mode)], 0, 0, True, text=text)
+    if service.is_dormant:
+        return _build_dormant_progress(service)
     tasks = yield from list_tasks_in_slices(view, service_id)
     is_steady = view.get_task_change_count(service_id) == changes
     ctx = ServiceContext(PlanDraft(view, now, _FailingIdGenerator()), service)
@@ -160,6 +163,15 @@ def list_tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[
         if examined % SLOTS_LISTED_PER_SLICE == 0:
             yield
     return tasks
+
+
+def _build_dormant_progress(job: Service) -> ServiceProgress:
+    """Return the progress of a dormant job. It has converged, unless a run has failed since the job was last changed."""
+    mode = _MODE_NAMES[type(job.spec.mode)]
+    for run in job.runs:
+        if run.state is RunState.FAILED and run.ended_at > job.updated_at:
+            return ServiceProgress(job.id, mode, 0, 0, False, failed=True, text=f"run {run.number} {run.note}")
+    return ServiceProgress(job.id, mode, 0, 0, True, text="runs on demand")
 
 
 def _build_removal_progress(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:

@@ -38,6 +38,7 @@ from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.requests.transactions import make_out_of_date_error
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.requirements import build_requirements
+from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec, is_job, revise_service
 from swarm.plan.services.volume_failover import (
     describe_failover_conflict,
@@ -192,9 +193,19 @@ def format_revision_note(note: str, message: str) -> str:
 
 
 def create_service(
-    view: StoreView, spec: ServiceSpec, author: NodeId, now: Instant, ids: IdGenerator, message: str = ""
+    view: StoreView,
+    spec: ServiceSpec,
+    author: NodeId,
+    now: Instant,
+    ids: IdGenerator,
+    message: str = "",
+    *,
+    starts_run: bool = True,
 ) -> tuple[ServiceId, Transaction]:
-    """Return the new service's ID, and the transaction that creates the service with its first revision."""
+    """Return the new service's ID, and the transaction that creates the service with its first revision.
+
+    A job without a schedule runs at once, unless `starts_run` is false.
+    """
     existing = view.get_service_by_name(spec.name)
     if existing is not None:
         raise SwarmError(
@@ -207,12 +218,14 @@ def create_service(
         )
     id = ServiceId(ids.new())
     check_automatic_failover(view, id, spec)
+    is_unscheduled_job = is_job(spec) and spec.schedule is None
     service = Service(
         id=id,
         spec=spec,
         created_at=now,
         updated_at=now,
-        last_execution=NEVER if spec.schedule or not is_job(spec) else now,
+        last_execution=now if is_unscheduled_job and starts_run else NEVER,
+        is_dormant=is_unscheduled_job and not starts_run,
     )
     service = allocate_vip_numbers(view, service)
     check_virtual_ip_capacity(view, service)
@@ -230,10 +243,13 @@ def update_service(
     author: NodeId,
     now: Instant,
     message: str = "",
+    *,
+    starts_run: bool | None = None,
 ) -> Transaction:
     """Return the transaction that makes `spec` the service's next revision.
 
-    See `plan/services/revise.py` for what happens to an update that is in progress.
+    See `plan/services/revise.py` for what happens to an update that is in progress. `starts_run` overrides the
+    rules in `plan/services/job_triggers.py` for whether the update of a job starts a run.
     """
     service = find_service(view, id)
     if service.version != version:
@@ -249,7 +265,7 @@ def update_service(
     check_automatic_failover(view, service.id, spec)
     check_virtual_ip_capacity(view, allocate_vip_numbers(view, evolve(service, spec=spec)))
     note = format_revision_note(", ".join(describe_spec_changes(service.spec, spec)) or "no change", message)
-    return revise_service(view, service, spec, now, author=author, note=note)
+    return revise_service(view, service, spec, now, author=author, note=note, starts_run=starts_run)
 
 
 def rollback_service(
@@ -262,7 +278,7 @@ def rollback_service(
 ) -> tuple[ServiceId, Transaction]:
     """Return the service's ID and the transaction that rolls it back to its previous revision, or to `target_revision`.
 
-    A job has no rolling update to undo. Rolling back a job starts a new run, as any other change to the job does.
+    A job has no rolling update to undo. See `plan/services/job_triggers.py` for when its rollback starts a run.
     """
     service = find_service(view, name_or_id)
     number = service.previous if target_revision is None else target_revision
@@ -296,8 +312,17 @@ def rollback_service(
     )
     check_dependency_cycle(view, spec)
     check_automatic_failover(view, service.id, spec)
+    starts_run = does_rollback_start_run(service.spec, spec)
     group = build_next_revision(
-        view, service, spec, now, author=author, note=note, status=status, previous=service.revision
+        view,
+        service,
+        spec,
+        now,
+        author=author,
+        note=note,
+        status=status,
+        previous=service.revision,
+        starts_run=starts_run,
     )
     return service.id, group
 

@@ -19,12 +19,15 @@ from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Revision, Service, UpdateStatus
-from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
+from swarm.plan.cron.history import record_current_run
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
+from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
+from swarm.plan.services.job_triggers import is_job as is_job
 from swarm.plan.services.volume_failover import find_newly_unprotected_volume
 
 
@@ -37,14 +40,17 @@ def revise_service(
     author: str = "",
     note: str = "",
     keeps_previous: bool = False,
+    starts_run: bool | None = None,
 ) -> Transaction:
     """Return the transaction for a user's change to a service. See the module docstring for the effect on an update in
     progress.
 
-    If `keeps_previous` is true, the rollback target stays the same.
+    If `keeps_previous` is true, the rollback target stays the same. See `build_next_revision` for `starts_run`.
     """
     state = service.update_status.state if service.update_status else UpdateState.UNKNOWN
-    if spec == service.spec and not is_job(spec) and state not in PAUSED_UPDATE_STATES:
+    if starts_run is None:
+        starts_run = does_update_start_run(service.spec, spec)
+    if spec == service.spec and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:
         return (Update(evolve(service, updated_at=now)),)
     same = has_equivalent_tasks(spec, service.spec)
     only_scaled = spec != service.spec and spec == evolve(service.spec, mode=spec.mode, labels=spec.labels)
@@ -62,6 +68,7 @@ def revise_service(
         or (same and _is_update_unfinished(view, service))
         or equals_ignoring_registry_auth(spec, service.spec)
         else service.revision,
+        starts_run=starts_run,
     )
 
 
@@ -91,15 +98,17 @@ def build_next_revision(
     note: str,
     status: UpdateStatus | None,
     previous: RevisionNumber | None,
+    starts_run: bool = False,
 ) -> Transaction:
     """Return the transaction that gives the service its next revision.
 
-    For a job this also starts a new run, unless the job has a cron schedule and the update is not forced.
+    If the service is a job and `starts_run` is true, a new run replaces the runs in progress. Otherwise the change
+    neither starts nor stops a run.
     """
     newest = max((revision.number for revision in view.revisions_of(service.id)), default=service.revision)
     number = RevisionNumber(max(newest, service.revision) + 1)
-    is_forced = spec.task.force_update != service.spec.task.force_update
-    job = is_job(spec) and (spec.schedule is None or is_forced)
+    if is_job(spec):
+        service = _begin_iteration(service, now) if starts_run else _keep_iteration(view, service, spec, now)
     changed = evolve(
         service,
         spec=spec,
@@ -107,12 +116,24 @@ def build_next_revision(
         previous=previous,
         update_status=status,
         updated_at=now,
-        job_iteration=service.job_iteration + 1 if job else service.job_iteration,
-        last_execution=now if job else service.last_execution,
         due_after=service.due_after if spec.schedule == service.spec.schedule else now,
     )
     changed = allocate_vip_numbers(view, changed)
     return Update(changed), Create(Revision(service.id, number, spec, created_at=now, author=author, note=note))
+
+
+def _begin_iteration(job: Service, now: Instant) -> Service:
+    """Return the job with a new iteration. The `runs` planner records the run, and stops the earlier ones."""
+    is_first = not job.last_execution and not job.active_iterations
+    return evolve(job, job_iteration=job.job_iteration + (not is_first), last_execution=now, is_dormant=False)
+
+
+def _keep_iteration(view: StoreView, job: Service, spec: ServiceSpec, now: Instant) -> Service:
+    """Return the job, prepared so that storing `spec` neither starts nor stops a run."""
+    # The latest iteration of an unscheduled job stays active, and would create tasks from the new spec in any free slot.
+    is_dormant = job.is_dormant or job.spec.schedule is not None or has_different_work(job.spec, spec)
+    # From now on only recorded runs may be active, and the `runs` planner may not have seen the latest one yet.
+    return evolve(record_current_run(view, job, now), is_dormant=is_dormant and spec.schedule is None)
 
 
 def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> ServiceSpec:
@@ -135,8 +156,3 @@ def can_roll_back(view: StoreView, service: Service) -> bool:
     if before is None or find_missing_references(view, before.spec.task):
         return False
     return find_newly_unprotected_volume(view, service.id, build_rollback_spec(view, service, before)) is None
-
-
-def is_job(spec: ServiceSpec) -> bool:
-    """Return True if the service's tasks run to completion."""
-    return isinstance(spec.mode, ReplicatedJob | GlobalJob)

@@ -21,7 +21,7 @@ from swarm.model.states import PAUSED_UPDATE_STATES, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.services.revise import revise_service
+from swarm.plan.services.revise import is_job, revise_service
 from swarm.plan.start_order.completed_jobs import CompletedJobs
 from swarm.plan.start_order.waits import DependencyChecker, StartBlocker
 
@@ -170,7 +170,8 @@ def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: D
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
         if task.revision not in blockers:
-            spec = view.spec_of(task) or service.spec
+            # Changing a job's dependencies starts no new run, so the change must apply to the tasks that are waiting.
+            spec = service.spec if is_job(service.spec) else view.spec_of(task) or service.spec
             blockers[task.revision] = checker.find_blocker(spec)
             dependencies += spec.after
         if change := _advance_waiting_task(task, blockers[task.revision], checker.now):
@@ -204,8 +205,8 @@ def _propagate_dependency_update(view: StoreView, service: Service, now: Instant
     spec, revision = service.spec, view.revision(service.id, service.revision)
     if revision is None or (service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES):
         return ()
-    if spec.schedule is not None:
-        return ()  # its next scheduled run gets new tasks anyway
+    if spec.schedule is not None or service.is_dormant:
+        return ()  # the job's next run gets new tasks anyway
     for needed in spec.after:
         other = view.get_service_by_name(needed.service) if needed.is_followed else None
         status = None if other is None else other.update_status

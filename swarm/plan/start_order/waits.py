@@ -150,7 +150,8 @@ class DependencyChecker:
         # The run record shows what the tasks cannot: that the run gave up on a node, or completed on nodes that were
         # since removed.
         noted = next((run for run in service.runs if run.number == service.job_iteration + 1), JobRun(0))
-        if noted.state is RunState.FAILED and service.spec.schedule is not None and not run.failure:
+        is_over = service.spec.schedule is not None or service.is_dormant  # the run gets no further tasks
+        if noted.state is RunState.FAILED and is_over and not run.failure:
             return StartBlocker(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}")
         if run.has_completed or (noted.state is RunState.COMPLETED and not self._has_tasks(service)):
             return None

@@ -120,8 +120,8 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
 def _find_job_problem(
     store: Store, service: Service, waiting: list[Task], active_count: int, eligible_nodes: set[NodeId]
 ) -> str:
-    if service.spec.schedule is not None and not service.last_execution:
-        return f"{active_count} tasks are active before the job's first scheduled run" if active_count else ""
+    if service.is_dormant or (service.spec.schedule is not None and not service.last_execution):
+        return f"{active_count} tasks are active although nobody has started a run" if active_count else ""
     completed = [
         task
         for task in store.tasks_of_service(service.id)

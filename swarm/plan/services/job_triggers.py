@@ -1,0 +1,64 @@
+"""Decides which changes to a job's spec start a run. Pure.
+
+Invariant: a job runs only if a user or its schedule asked for it. A spec change counts as such a request in three cases:
+
+1. The update is forced.
+2. The job has no schedule, before or after the change, and the change affects the work that it does: the task template
+   or the number of completions.
+3. The job has no schedule, and the update changes nothing. Docker clients rerun a job this way.
+
+Every other change, such as a label, a time limit or new registry credentials, neither starts nor stops a run. A
+rollback can match only the second case.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.ids import FileNumber
+from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
+from swarm.plan.services.context import strip_registry_auth
+
+
+def is_job(spec: ServiceSpec) -> bool:
+    """Return True if the service's tasks run to completion."""
+    return isinstance(spec.mode, ReplicatedJob | GlobalJob)
+
+
+def does_update_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return True if a user's update from the spec `old` to the spec `new` starts a run."""
+    if not is_job(new):
+        return False
+    # The counter goes down if a client sends an older spec, or one without the counter.
+    if new.task.force_update > old.task.force_update:
+        return True
+    if old.schedule or new.schedule:
+        return False
+    return _strip_counters(old) == _strip_counters(new) or has_different_work(old, new)
+
+
+def does_rollback_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return True if a user's rollback from the spec `old` to the spec `new` starts a run."""
+    return is_job(new) and not (old.schedule or new.schedule) and has_different_work(old, new)
+
+
+def has_different_work(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return True if two specs of a job differ in their task template or in their number of completions."""
+    if _get_total_completions(old) != _get_total_completions(new):
+        return True
+    old_task, new_task = (strip_registry_auth(_strip_counters(spec).task) for spec in (old, new))
+    return not has_equivalent_tasks(evolve(new, task=old_task), evolve(new, task=new_task))
+
+
+def _get_total_completions(spec: ServiceSpec) -> int | None:
+    return spec.mode.total_completions if isinstance(spec.mode, ReplicatedJob) else None
+
+
+def _strip_counters(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec without its force counter and without the version numbers of its secrets and configs.
+
+    The leader gives every new revision of a job the newest versions, so those numbers change without the user's intent.
+    """
+    files = tuple([evolve(use, number=FileNumber(0)) for use in spec.task.files])
+    return evolve(spec, task=evolve(spec.task, files=files, force_update=0))
