@@ -54,18 +54,21 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     AuditPage,
 )
 _CREATE, _UPDATE = 10, 20
-"""The base type codes for `Create` and `Update` changes. Each range of codes covers ten object classes, so an eleventh
-class needs a new range.
+"""The base type codes for `Create` and `Update` changes of the first ten object classes."""
+_CLASSES_PER_CODE_BLOCK = 10
+"""The number of object classes whose codes form one block: first their `Create` codes, then their `Update` codes. Classes
+1 to 10 have the codes 11 to 30, classes 11 to 20 have the codes 31 to 50, and so on.
 """
 _CHANGE_CODES: dict[Any, int] = {Delete: 1, Advance: 2, Assign: 3, AppendAudit: 4}
 _ROW_TYPES: dict[int, type] = {code: cls for cls, code in _CHANGE_CODES.items()}
 _CHANGE_WRAPPERS: dict[int, Callable[[Any], Change]] = {}
 for _number, _class in enumerate(_OBJECT_CLASSES, start=1):
-    _CHANGE_CODES[Create, _class] = _CREATE + _number
-    _CHANGE_CODES[Update, _class] = _UPDATE + _number
-    _ROW_TYPES[_CREATE + _number] = _ROW_TYPES[_UPDATE + _number] = _class
-    _CHANGE_WRAPPERS[_CREATE + _number] = Create
-    _CHANGE_WRAPPERS[_UPDATE + _number] = Update
+    _offset = _number + (_number - 1) // _CLASSES_PER_CODE_BLOCK * _CLASSES_PER_CODE_BLOCK
+    _CHANGE_CODES[Create, _class] = _CREATE + _offset
+    _CHANGE_CODES[Update, _class] = _UPDATE + _offset
+    _ROW_TYPES[_CREATE + _offset] = _ROW_TYPES[_UPDATE + _offset] = _class
+    _CHANGE_WRAPPERS[_CREATE + _offset] = Create
+    _CHANGE_WRAPPERS[_UPDATE + _offset] = Update
 _OBJECT_CODES: dict[type, int] = {cls: number for number, cls in enumerate(_OBJECT_CLASSES, start=1)}
 _OBJECT_TYPES: dict[int, type] = {number: cls for cls, number in _OBJECT_CODES.items()}
 
