@@ -34,6 +34,9 @@ class Kind(StrEnum):
     NETWORK = "network"
     VOLUME = "volume"
     DRIVER_VOLUME = "driver-volume"
+    STACK = "stack"
+    RELEASE = "release"
+    STACK_PART = "stack-part"
     AUDIT = "audit"
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
 

@@ -38,6 +38,7 @@ from swarm.model.ids import (
 )
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import (
     COMPLETE,
     PENDING,
@@ -246,6 +247,15 @@ class Service:
     This is the case if its schedule was removed, if its spec was stored without a run, or if its last run exceeded the
     time limit. The next run clears the flag.
     """
+    waived_iteration: int | None = None
+    """The job iteration that a stack rollback has waived. While it is the current iteration, the services
+    that wait for the job treat it as completed.
+    """
+
+    @property
+    def is_run_waived(self) -> bool:
+        """Whether a stack rollback restored this job without running it, and the job has not been started since."""
+        return self.waived_iteration == self.job_iteration
 
     @property
     def active_iterations(self) -> tuple[int, ...]:
@@ -283,6 +293,8 @@ class Revision:
     note: str = ""
     """A human-readable summary of the changes."""
     version: Version = Version(0)
+    release: int = 0
+    """The number of the stack release that made the change, or 0 if it was made outside a release."""
 
     @property
     def id(self) -> str:
@@ -408,5 +420,17 @@ def make_network_key(name: str) -> str:
 
 
 StoreObject: TypeAlias = (
-    Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | CsiVolume | AuditPage
+    Cluster
+    | Node
+    | Service
+    | Revision
+    | Task
+    | ClusterFile
+    | Network
+    | Volume
+    | CsiVolume
+    | AuditPage
+    | Stack
+    | Release
+    | StackPart
 )

@@ -24,6 +24,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
@@ -278,6 +279,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, _compute_volume_version(change.object))
             if isinstance(change.object, CsiVolume):
                 version = max(version, CSI_VOLUMES_VERSION)
+            if isinstance(change.object, Stack | Release | StackPart):
+                version = max(version, RELEASES_VERSION)
             if isinstance(change.object, Revision):
                 version = max(version, _compute_manager_version(change.object.spec))
                 version = max(

@@ -19,6 +19,7 @@ from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VOLUME_GENERATIONS_VERSION, compute_transaction_version
@@ -199,6 +200,10 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
         case Task(status=status, last_program=last):
             return max(status.applied_at, NEVER if last is None else last.at)
         case Service(updated_at=at) | Revision(created_at=at) | ClusterFile(created_at=at) | Network(created_at=at):
+            return at
+        case Release(created_at=created_at, finished_at=at):
+            return max(at, created_at)
+        case Stack(created_at=at) | StackPart(created_at=at):
             return at
         case Volume(changed_at=at) | CsiVolume(created_at=at):
             return at

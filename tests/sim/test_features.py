@@ -33,6 +33,7 @@ WRITES: Final = frozenset("""
     files.create files.remove files.update images.offer images.prune images.prune_all images.remove images.renew_login
     images.spread networks.create networks.remove node.leave node.stop node.unlock
     people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
+    stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
 """.split())  # noqa: SIM905  # fmt: skip
 """Requests that can change the cluster or a machine, at least with some arguments."""
@@ -43,6 +44,7 @@ READS: Final = frozenset("""
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.origin images.resolve
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
+    stacks.history stacks.progress stacks.upload
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {
     "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",

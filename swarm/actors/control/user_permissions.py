@@ -61,6 +61,7 @@ from swarm.wire.messages import (
     rebalance,
     roots,
     secrets,
+    stacks,
     usage,
     volumes,
     what_if,
@@ -107,6 +108,8 @@ def _check_engine_connection(
 _SECRET_DRIVER_RULE = require_privilege("--driver", Privilege.STORAGE)
 _VOLUME_OWNERSHIP_RULE = require_own_names("NAME", "volume")
 _FILE_OWNERSHIP_RULE = require_own_names("NAME", "the name")
+# `stacks_api.py` authorizes each step of a release as the single request that it stands for, and reports all refusals.
+_DECLARATION_RULE = FieldRule(FieldRuleKind.NESTED)
 REQUEST_ALLOW_LIST = AllowList({
     **SPEC_FIELD_RULES,
     # The rules below resolve `who` and `id`, and compare a service's `spec` with the one that it replaces.
@@ -114,6 +117,10 @@ REQUEST_ALLOW_LIST = AllowList({
     control.UpdateService: allow_fields("id version spec plan_only message"),
     control.RollbackService: allow_fields("who to_revision message"),
     control.RemoveService: allow_fields("who"),
+    stacks.DeployStack: {"declaration": _DECLARATION_RULE, **allow_fields("prune plan_only message on_failure timeout_s upload")},
+    stacks.UploadStackFragment: {"declaration": _DECLARATION_RULE, "upload": UNRESTRICTED_RULE},
+    stacks.RollbackStack: allow_fields("name to_release plan_only message timeout_s"),
+    stacks.RemoveStack: allow_fields("name keeps_history"),
     cron_runs.StartJobRun: allow_fields("who"),
     exec.RunExec: {
         "wanted": FieldRule(FieldRuleKind.NESTED, _check_engine_connection),
@@ -156,6 +163,10 @@ REQUEST_ALLOW_LIST = AllowList({
 
 def _check_service_owner(view: StoreView, user: User, message: Any) -> None:
     require_name_ownership(user, find_service(view, message.who).spec.name)
+
+
+def _check_stack_owner(view: StoreView, user: User, message: Any) -> None:
+    require_name_ownership(user, getattr(message, "declaration", message).name)
 
 
 def _check_new_service(view: StoreView, user: User, message: control.CreateService) -> None:
@@ -250,12 +261,18 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     secrets.ListFiles: _VIEWER_RULE,
     secrets.InspectFile: PermissionRule(UserRole.VIEWER, _check_secret_read_access),
     secrets.ReadConfig: _VIEWER_RULE,
+    stacks.ListReleases: _VIEWER_RULE,
+    stacks.WatchRelease: _VIEWER_RULE,
     images.ListImages: _VIEWER_RULE,
     usage.GetUsage: _VIEWER_RULE,
     control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
     control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
     control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
     control.RemoveService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
+    stacks.DeployStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
+    stacks.UploadStackFragment: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
+    stacks.RollbackStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
+    stacks.RemoveStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
     cron_runs.StartJobRun: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
     exec.RunExec: PermissionRule(UserRole.DEPLOYER, _check_exec),
     networks.CreateNetwork: _DEPLOYER_RULE,

@@ -18,6 +18,8 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from attrs import evolve
+
 from swarm.executors.exec import FileStat
 from swarm.model import specs
 from swarm.model.cluster import Cluster, JoinTokens, ManagerLock, RootRotation
@@ -39,6 +41,7 @@ from swarm.model.objects import (
     UpdateStatus,
 )
 from swarm.model.placement_reasons import FilterRejection, TaskReason
+from swarm.model.stacks import Release, ReleaseStep
 from swarm.model.states import FileKind
 from swarm.model.usage import TaskUsage
 from swarm.model.users import Quota, QuotaUsage, User, owns_name
@@ -95,6 +98,7 @@ from swarm.wire.messages.node import MemberView, NodeStatusView, TaskLogLine
 from swarm.wire.messages.overview import ClusterChanges
 from swarm.wire.messages.roots import RootView, RotationView, UnrotatedNode
 from swarm.wire.messages.secrets import ConfigContent, FileConsumer, FileView, UpdateFileResult
+from swarm.wire.messages.stacks import DeployResult, ReleaseProgress, ReleaseView, StackProblem, StepProgress
 from swarm.wire.messages.users import UserCertificate, UserView
 from swarm.wire.messages.volumes import DirectoryView, VolumeView
 
@@ -211,6 +215,17 @@ def _filter_file_references(
     )
 
 
+def _filter_steps(recipient: ReplyRecipient, steps: tuple[ReleaseStep, ...]) -> tuple[ReleaseStep, ...]:
+    """Hide the names of other stacks' secrets in the steps of a release."""
+    visible = [
+        evolve(step, name=HIDDEN_PLACEHOLDER)
+        if step.kind == FileKind.SECRET and not owns_name(recipient.person, step.name)
+        else step
+        for step in steps
+    ]
+    return _keep_original_if_unchanged(steps, tuple(visible))
+
+
 def _filter_secret_names(recipient: ReplyRecipient, secrets: dict[str, str]) -> dict[str, str]:
     visible = {key: name if owns_name(recipient.person, name) else HIDDEN_PLACEHOLDER for key, name in secrets.items()}
     return _keep_original_if_unchanged(secrets, visible)
@@ -323,7 +338,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ServiceView: _build_field_rules("service running desired completed addresses keeps_failing", set_aside=filter_text),
     Service: _build_field_rules(
         "id spec revision previous update_status job_iteration last_execution created_at updated_at version numbers "
-        "runs due_after is_dormant"
+        "runs due_after is_dormant waived_iteration"
     ),
     UpdateStatus: _build_field_rules("state started_at completed_at total failed", message=filter_text),
     JobRun: _build_field_rules("number state due_at started_at ended_at exit_code by times", note=filter_text),
@@ -347,7 +362,23 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ExecRecord: _build_field_rules("at by", text=filter_text),
     TaskUsage: _build_field_rules("task_id cpus memory_bytes answers"),
     ScaleStep: _build_field_rules("at", text=filter_text),
-    Revision: _build_field_rules("service_id number spec created_at author version", note=filter_text),
+    Revision: _build_field_rules("service_id number spec created_at author version release", note=filter_text),
+    Release: _build_field_rules(
+        "stack number kind author created_at message phase result finished_at version failed_service failed_task "
+        "on_failure timeout_s restores",
+        changes=_filter_steps,
+        rollback_steps=_filter_steps,
+        error=filter_text,
+        parts=WITHHELD,
+    ),
+    ReleaseStep: _build_field_rules("verb kind name stage after", text=filter_text),
+    ReleaseView: _build_field_rules("release by"),
+    ReleaseProgress: _build_field_rules("release services has_started", text=filter_text),
+    StepProgress: _build_field_rules("name progress"),
+    DeployResult: _build_field_rules(
+        "problems release restores unfinished", steps=_filter_steps, warnings=_filter_texts, notes=_filter_texts
+    ),
+    StackProblem: _build_field_rules("code", text=filter_text, hint=filter_text),
     ServiceProgress: _build_field_rules(
         "service_id mode desired running converged failed removed stopping failed_task can_return is_refused began_at",
         text=filter_text,

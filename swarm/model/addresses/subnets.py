@@ -17,13 +17,13 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, ip_network
 
-from attrs import field, frozen
+from attrs import frozen
 
 from swarm.model.addresses.networks_ipv6 import compute_ipv6_node_range
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_SUBNET
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
-from swarm.model.specs import Labels
+from swarm.model.specs.networks import NetworkSpec as NetworkSpec
 
 DEFAULT_ADDRESS_POOLS: tuple[str, ...] = ("10.64.0.0/10", "10.192.0.0/10")
 """The address pools for automatically assigned subnets. The second pool is used once the first is full."""
@@ -77,23 +77,6 @@ The first server resolves names on all of the container's networks; the others a
 
 NETWORK_PLUGIN = ("Network", "swarm")
 """The plugin entry that a node reports if its containers can use cluster networks."""
-
-
-@frozen
-class NetworkSpec:
-    """A user's specification of a network. See `Network` for the fields that are not documented here."""
-
-    name: str
-    subnet: str = ""
-    """The IPv4 subnet. If empty, the first free subnet is used."""
-    labels: Labels = field(factory=dict)
-    is_internal: bool = False
-    mtu: int = 0
-    is_encrypted: bool = False
-    is_attachable: bool = False
-    has_ipv6: bool = False
-    subnet_ipv6: str = ""
-    """The IPv6 subnet. If empty, one is allocated from the cluster's own prefix."""
 
 
 @frozen

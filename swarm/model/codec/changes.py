@@ -24,6 +24,7 @@ from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, De
 from swarm.model.codec.columns import get_column_codec
 from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.volumes.csi import CsiVolume
 
 FORMAT_VERSION = 1
@@ -52,6 +53,9 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     Volume,
     CsiVolume,
     AuditPage,
+    Stack,
+    Release,
+    StackPart,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

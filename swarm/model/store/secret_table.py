@@ -6,11 +6,13 @@ inspecting or removing a version depends only on its own consumers.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator
 
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Revision, make_name_key
 from swarm.model.specs import FileReference
+from swarm.model.stacks import StackPart
 from swarm.model.states import FileKind
 from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 
@@ -18,7 +20,7 @@ from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 class FileTable:
     """The table of all versions of all secrets and configs."""
 
-    __slots__ = ("_consumers", "_versions")
+    __slots__ = ("_consumers", "_retained", "_versions")
 
     def __init__(self) -> None:
         self._versions: dict[str, tuple[ClusterFile, ...]] = {}
@@ -29,6 +31,8 @@ class FileTable:
         """The revisions that use each secret or config, indexed by `make_name_key`, then by version, then by the
         revision's store key. Removed versions are included.
         """
+        self._retained: dict[str, Counter[FileNumber]] = {}
+        """The number of stack parts that refer to each version, indexed by `make_name_key`."""
 
     # --- reading ---------------------------------------------------------------------------------------------------
     def get_latest(self, kind: FileKind, name: str) -> ClusterFile | None:
@@ -39,10 +43,12 @@ class FileTable:
     def compute_next_number(self, kind: FileKind, name: str) -> FileNumber:
         """Return the number for the next version of a secret or config.
 
-        It is never a number that a stored revision references, because that revision would then get different content.
+        It is never a number that a stored revision or release references, because that revision or release would then
+        get different content.
         """
         key = make_name_key(kind, name)
         used_numbers = [*(file.number for file in self._versions.get(key, ())), *self._consumers.get(key, ())]
+        used_numbers += self._retained.get(key, ())
         return FileNumber(max(used_numbers, default=0) + 1)
 
     def get_versions(self, kind: FileKind, name: str) -> tuple[ClusterFile, ...]:
@@ -72,6 +78,10 @@ class FileTable:
         """
         return self._consumers.get(make_name_key(file.kind, file.name), {}).get(file.number, {}).values()
 
+    def is_retained(self, file: ClusterFile) -> bool:
+        """Return True if a release in a stack's history refers to this version, so that a rollback may need it."""
+        return file.number in self._retained.get(make_name_key(file.kind, file.name), ())
+
     def all(self) -> Iterator[ClusterFile]:
         """Yield every version of every secret and config. Secrets and configs are in order of creation, and the
         versions of each are in ascending order.
@@ -97,6 +107,17 @@ class FileTable:
             self._versions[key] = tuple(sorted(versions, key=lambda version: version.number))
         else:
             del self._versions[key]
+
+    def put_stack_part(self, before: StackPart | None, after: StackPart | None) -> None:
+        for part, change in ((before, -1), (after, 1)):
+            for use in () if part is None else part.list_file_versions():
+                key = make_name_key(use.kind, use.name)
+                counts = self._retained.setdefault(key, Counter())
+                counts[use.number] += change
+                if not counts[use.number]:
+                    del counts[use.number]
+                if not counts:
+                    del self._retained[key]
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
         uses = [(make_name_key(use.kind, use.name), use.number) for use in revision.spec.task.files]

@@ -17,6 +17,7 @@ from swarm.model.codec.construct import make_constructor
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.store.tables import StoreTables
 from swarm.model.store.task_changes import (
     apply_advance,
@@ -156,5 +157,11 @@ class Store(StoreTables):
             self.volumes.put(cast("Volume | None", before), cast("Volume | None", after))
         elif kind is Kind.DRIVER_VOLUME:
             self.volumes.of_drivers.put(cast("CsiVolume | None", before), cast("CsiVolume | None", after))
+        elif kind is Kind.STACK:
+            self.stacks.put_stack(cast("Stack | None", before), cast("Stack | None", after))
+        elif kind is Kind.RELEASE:
+            self.stacks.put_release(cast("Release | None", before), cast("Release | None", after))
+        elif kind is Kind.STACK_PART:
+            self._put_stack_part(cast("StackPart | None", before), cast("StackPart | None", after))
         else:
             self._cluster = cast("Cluster | None", after)

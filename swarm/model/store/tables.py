@@ -20,6 +20,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Ver
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
@@ -28,6 +29,7 @@ from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.service_index import PendingTasks, ServiceIndex, ServiceSlots, ServiceTasks
 from swarm.model.store.sharing import SharedSpecs
+from swarm.model.store.stack_table import StackTable
 from swarm.model.store.usage_totals import NO_USAGE, NodeTaskTotals, RevisionEntry
 from swarm.model.store.volume_table import VolumeTable
 from swarm.model.volumes.csi import CsiVolume
@@ -41,7 +43,7 @@ class StoreTables:
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
         "_services", "_task_ids", "_tasks", "_version", "audit", "files", "networks", "published",
-        "shared", "volumes",
+        "shared", "stacks", "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -52,6 +54,7 @@ class StoreTables:
         self.networks = NetworkTable()
         self.published = PublishedPortTable()
         self.volumes = VolumeTable()
+        self.stacks = StackTable()
         self._cluster: Cluster | None = None
         self._nodes: dict[NodeId, Node] = {}
         self._services: dict[ServiceId, Service] = {}
@@ -192,6 +195,12 @@ class StoreTables:
             return self.volumes.get_by_name(id)
         if kind is Kind.DRIVER_VOLUME:
             return self.volumes.of_drivers.get_by_name(id)
+        if kind is Kind.STACK:
+            return self.stacks.get(id)
+        if kind is Kind.RELEASE:
+            return self.stacks.find_release(id)
+        if kind is Kind.STACK_PART:
+            return self.stacks.get_part(id)
         if kind is Kind.AUDIT:
             return None  # no change can address a page
         # The remaining kind is a revision, whose key is `SERVICE_ID.NUMBER`.
@@ -228,6 +237,7 @@ class StoreTables:
 
     def _put_service(self, before: Service | None, after: Service | None) -> None:
         self.networks.put_service(before, after)
+        self.stacks.put_service(before, after)
         if before is None or after is None or before.spec is not after.spec:
             self.published.put(before, after)
         if before is not None and (after is None or after.spec.name != before.spec.name):
@@ -243,6 +253,10 @@ class StoreTables:
         elif before is not None:
             del self._services[before.id]
             self._service_ids.remove(before.id)
+
+    def _put_stack_part(self, before: StackPart | None, after: StackPart | None) -> None:
+        self.stacks.put_part(before, after)
+        self.files.put_stack_part(before, after)
 
     def _put_revision(self, before: Revision | None, after: Revision | None) -> None:
         revision = after if after is not None else before
@@ -361,6 +375,7 @@ class StoreTables:
         rows += self._services.values()
         rows += [use.revision for lineage in self._lineages.values() for use in lineage.revisions]
         rows += self._tasks.values()
+        rows += self.stacks.dump()
         rows += self.audit.list_pages()
         return rows
 
@@ -396,6 +411,12 @@ class StoreTables:
                     self.volumes.put(None, stored)
                 case CsiVolume():
                     self.volumes.of_drivers.put(None, stored)
+                case Stack():
+                    self.stacks.put_stack(None, stored)
+                case Release():
+                    self.stacks.put_release(None, stored)
+                case StackPart():
+                    self._put_stack_part(None, stored)
                 case AuditPage():
                     self.audit.load(stored)
 

@@ -42,6 +42,7 @@ from swarm.model.objects import (
 )
 from swarm.model.placement.resources import HostPort
 from swarm.model.published_ports import list_ingress_ports
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.store.references import list_references
 from swarm.model.store.tables import StoreTables
 from swarm.model.store.task_changes import (
@@ -70,9 +71,17 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     Volume: Kind.VOLUME,
     CsiVolume: Kind.DRIVER_VOLUME,
     AuditPage: Kind.AUDIT,
+    Stack: Kind.STACK,
+    Release: Kind.RELEASE,
+    StackPart: Kind.STACK_PART,
 }
 
-_IMMUTABLE_KIND_HINTS = {Kind.REVISION: "a new revision", Kind.FILE: "the next version", Kind.NETWORK: "a new network"}
+_IMMUTABLE_KIND_HINTS = {
+    Kind.REVISION: "a new revision",
+    Kind.FILE: "the next version",
+    Kind.NETWORK: "a new network",
+    Kind.STACK_PART: "a new part",
+}
 """A map from each immutable kind of object to the text with which the error message suggests what to create instead of
 updating.
 """

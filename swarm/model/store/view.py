@@ -19,6 +19,7 @@ from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
+from swarm.model.store.stack_table import StackTable
 from swarm.model.store.volume_table import VolumeTable
 
 
@@ -58,6 +59,11 @@ class StoreView(Protocol):
     @property
     def volumes(self) -> VolumeTable:
         """The table of named local volumes, and of the revisions that use them."""
+        ...
+
+    @property
+    def stacks(self) -> StackTable:
+        """The tables of stacks and their releases."""
         ...
 
     def node(self, id: NodeId) -> Node | None: ...

@@ -162,6 +162,9 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "rebalancer.begin": lambda m: _describe_store_change("service.rebalance", m.service),
     "rebalancer.call_off": lambda m: _describe_store_change("task.cancel-move", m.task_id),
     "root.rotate": lambda m: _describe_store_change("ca.rotate"),
+    "stacks.deploy": lambda m: _describe_store_change("stack.deploy", m.declaration.name, is_dry_run=m.plan_only),
+    "stacks.remove": lambda m: _describe_store_change("stack.cancel" if m.keeps_history else "stack.remove", m.name),
+    "stacks.rollback": lambda m: _describe_store_change("stack.rollback", m.name, is_dry_run=m.plan_only),
     "token.create": lambda m: _describe_store_change("token.create", detail=f"for a {m.role.name.lower()}"),
     "token.remove": lambda m: _describe_store_change("token.remove", *m.ids),
     "volumes.copies": lambda m: _describe_store_change("volume.set-replicas", m.name),
@@ -180,6 +183,7 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     control.task.list docker.connect doctor.examine drills.report examiner.examine files.get files.list files.read
     images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
+    stacks.history stacks.progress stacks.upload
 """.split())  # noqa: SIM905  # fmt: skip
 """The tags of requests that are recorded only when denied: all reads, and three others.
 

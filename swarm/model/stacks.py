@@ -1,0 +1,274 @@
+"""Defines stacks and their releases.
+
+A `StackDeclaration` is the desired state that a client reads from Compose files. The leader turns it into a `Release`,
+a list of steps that the `releases` planner carries out. The specs that a release needs are stored separately, one
+`StackPart` per object, so that no Raft entry has to hold a whole stack and releases can share what did not change.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum, StrEnum
+
+from attrs import field, frozen
+
+from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
+from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, ServiceSpec
+from swarm.model.specs.networks import NetworkSpec
+from swarm.model.states import FileKind
+from swarm.model.union_tags import union_tag
+from swarm.model.volumes.replicas import FailoverPolicy
+
+
+# --- declarations --------------------------------------------------------------------------------------------------
+@frozen
+class StackFile:
+    """A secret or config of a stack."""
+
+    kind: FileKind
+    name: str
+    data: bytes = field(repr=False)
+    labels: Labels = field(factory=dict)
+    template: str = ""
+    """The template driver. See `ClusterFile`."""
+    driver: str = ""
+    """The secret driver. See `ClusterFile`."""
+    number: FileNumber = LATEST_FILE_NUMBER
+    """The stored version that holds the content. A snapshot sets this instead of `data`; a client never does."""
+
+
+@frozen
+class ExternalObject:
+    """An object that is created outside the stack and must already exist."""
+
+    kind: str
+    """The kind of object: `network`, `secret` or `config`."""
+    name: str
+    where: str
+    """The line and key that refer to the object."""
+
+
+@frozen
+class VolumeCopies:
+    """The replication rule that a stack declares for a volume. A field that is None keeps its current value."""
+
+    name: str
+    count: int | None = None
+    every_s: float | None = None
+    on_loss: FailoverPolicy | None = None
+    may_create: bool = False
+    """Whether to accept a volume that does not exist yet."""
+    max_age_s: float | None = None
+
+
+@frozen
+class StackDeclaration:
+    """The desired state of a stack, or a fragment of it, with every object under its name in the cluster."""
+
+    name: str
+    networks: tuple[NetworkSpec, ...] = ()
+    files: tuple[StackFile, ...] = ()
+    services: tuple[ServiceSpec, ...] = ()
+    needs: tuple[ExternalObject, ...] = ()
+    left_out: tuple[str, ...] = ()
+    """The services whose profiles are not active. They are not created, updated or removed."""
+    copies: tuple[VolumeCopies, ...] = ()
+    volumes: tuple[CsiVolumeSpec, ...] = ()
+    """The stack's CSI volumes."""
+
+
+@union_tag("StackPart")
+@frozen(weakref_slot=False)
+class StackPart:
+    """An immutable fragment of a declaration that holds one object. It is deleted once no release refers to it."""
+
+    id: str
+    content: StackDeclaration
+    created_at: Instant = NEVER
+    version: Version = Version(0)
+    is_image_local: bool = False
+    """Whether the service's image was distributed between the nodes, so that no registry can replace a lost copy."""
+
+    def list_file_versions(self) -> list[FileReference]:
+        """Return the specific versions of secrets and configs that this part refers to."""
+        uses = [use for spec in self.content.services for use in spec.task.files]
+        uses += [FileReference(file.kind, file.name, file.number) for file in self.content.files]
+        return [use for use in uses if use.number != LATEST_FILE_NUMBER]
+
+
+# --- releases ------------------------------------------------------------------------------------------------------
+class ReleaseKind(StrEnum):
+    """The origin of an entry in a stack's history."""
+
+    DEPLOY = "deploy"
+    ROLLBACK = "rollback"
+    OUTSIDE = "outside"
+    """Changes that were made outside a release, for example by `svc update` or `docker stack deploy`."""
+    ADOPTED = "adopted"
+    """The state in which the leader found a stack that no successful release describes."""
+
+
+class ReleasePhase(StrEnum):
+    """The phase that a release is in, or in which it ended. A release that fails validation is never stored."""
+
+    PREPARE = "prepare"
+    JOBS = "jobs"
+    ROLLOUT = "rollout"
+    """Running services are being changed. No earlier phase stops a task of a running service."""
+    ROLLBACK = "rollback"
+    """The release has failed, and the stack is returning to an earlier release."""
+
+
+class ReleaseResult(StrEnum):
+    """The outcome of a release."""
+
+    RUNNING = "running"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    """The release stopped at an error, and the steps that it had applied remain in effect."""
+    ROLLED_BACK = "rolled-back"
+    """The release failed, and the stack has returned to an earlier release."""
+    SUPERSEDED = "superseded"
+    """A later release took over before this one had finished."""
+    CANCELED = "canceled"
+    """The stack was being removed, or the cluster was restored from a backup."""
+
+
+class FailurePolicy(StrEnum):
+    """The action to take when a release fails."""
+
+    AUTO = "auto"
+    """Roll back if the service that failed has `failure_action: rollback`, and pause otherwise."""
+    PAUSE = "pause"
+    ROLLBACK = "rollback"
+
+
+class StepVerb(StrEnum):
+    """The action of a release step."""
+
+    CREATE = "create"
+    UPDATE = "update"
+    REMOVE = "remove"
+    RUN = "run"
+    """Retry a job whose spec is unchanged and whose last run failed."""
+    PROPAGATE = "propagate"
+    """Give the new content of a secret or config to the services that the declaration does not list."""
+    WAIT = "wait"
+    """Wait for a service that the release does not change."""
+
+
+class StepStage(IntEnum):
+    """The position of a step in a release. A stage starts when all steps of the earlier stages have finished."""
+
+    RESOURCES = 0
+    """Networks, volumes, and new versions of secrets and configs. Running tasks are not affected."""
+    JOBS = 1
+    """The jobs that other services wait for, and the services that those jobs depend on."""
+    SERVICES = 2
+    CLEANUP = 3
+
+
+@frozen(weakref_slot=False)
+class ReleaseStep:
+    """One change that a release makes. It never contains the content of a secret or config."""
+
+    verb: StepVerb
+    kind: str
+    """The kind of object: `service`, `network`, `secret`, `config` or `volume`."""
+    name: str
+    text: str = ""
+    """A human-readable description of the change."""
+    stage: StepStage = StepStage.SERVICES
+    after: tuple[int, ...] = ()
+    """The indexes of the steps in the same stage that must finish first."""
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether plans and the history show this step. The other steps are part of a change that is listed."""
+        return self.verb not in (StepVerb.PROPAGATE, StepVerb.WAIT)
+
+
+@union_tag("Release")
+@frozen(weakref_slot=False)
+class Release:
+    """An entry in a stack's history. Its store key is `make_release_key(stack, number)`."""
+
+    stack: str
+    number: int
+    """The entry's position in the history, starting at 1."""
+    kind: ReleaseKind = ReleaseKind.DEPLOY
+    author: str = ""
+    """The author, in the same form as in revisions. The release's steps are authorized as this author."""
+    created_at: Instant = NEVER
+    message: str = ""
+    changes: tuple[ReleaseStep, ...] = ()
+    phase: ReleasePhase = ReleasePhase.PREPARE
+    result: ReleaseResult = ReleaseResult.RUNNING
+    error: str = ""
+    """The reason why the release failed. It is already set while the release is rolling back."""
+    finished_at: Instant = NEVER
+    version: Version = Version(0)
+    failed_service: str = ""
+    failed_task: TaskId = TaskId("")
+    on_failure: FailurePolicy = FailurePolicy.AUTO
+    timeout_s: float = 0.0
+    """Seconds for which a stalled service is given the chance to recover, or 0 for the default."""
+    restores: int = 0
+    """The number of the release that a manual or automatic rollback returns to."""
+    rollback_steps: tuple[ReleaseStep, ...] = ()
+    """The steps of the automatic rollback, which replace the remaining `changes` in the ROLLBACK phase."""
+    parts: tuple[str, ...] = ()
+    """The IDs of stack parts. While the release is running, they hold the objects that its steps need. Once it has
+    succeeded, they are a snapshot of the whole stack, which a rollback can restore. Otherwise there are none.
+    """
+
+    @property
+    def id(self) -> str:
+        return make_release_key(self.stack, self.number)
+
+    @property
+    def is_running(self) -> bool:
+        return self.result is ReleaseResult.RUNNING
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the current steps restore an earlier release, in which case they must not start a job."""
+        return self.kind is ReleaseKind.ROLLBACK or self.phase is ReleasePhase.ROLLBACK
+
+    @property
+    def steps(self) -> tuple[ReleaseStep, ...]:
+        """The steps that the release is working through."""
+        return self.rollback_steps if self.phase is ReleasePhase.ROLLBACK else self.changes
+
+
+def make_release_key(stack: str, number: int) -> str:
+    """Return the store key of a release."""
+    return f"{stack}.{number}"
+
+
+@union_tag("Stack")
+@frozen(weakref_slot=False)
+class Stack:
+    """A stack. Its services, networks, secrets and configs refer to it by `STACK_LABEL`.
+
+    Every transaction that changes a release also updates this object, so the store serializes them by its version.
+    """
+
+    name: str
+    created_by: str = ""
+    """The author of the first release, in the same form as in revisions. Empty if the stack was adopted from labels."""
+    created_at: Instant = NEVER
+    version: Version = Version(0)
+    release: int = 0
+    """The number of the newest entry in the history. No other release can be running."""
+    applied: tuple[int, ...] = ()
+    """The indexes of the newest release's steps that have been applied. An index is committed together with its step,
+    so no step is applied twice. It is stored here because the release is much larger.
+    """
+    recorded_version: Version = Version(0)
+    """The store version up to which the history covers changes outside a release."""
+    services: tuple[str, ...] = ()
+    """The names of the services that the history knows of. A name without a service was removed outside a release."""
+
+    @property
+    def id(self) -> str:
+        return self.name

@@ -1,0 +1,61 @@
+"""Defines the reports about releases that are sent to clients.
+
+These classes are serialized as is, so new fields must be added at the end and have defaults.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.objects import Service
+from swarm.model.stacks import Release, ReleaseStep
+from swarm.plan.progress.reports import ServiceProgress
+
+
+@frozen
+class StackProblem:
+    """A reason why a stack cannot be deployed."""
+
+    code: str
+    """The `ErrorCode` value with which a single request would have failed."""
+    text: str
+    hint: str = ""
+
+
+@frozen
+class DeployResult:
+    """The outcome of validating a deploy or rollback. If there are problems, nothing has changed."""
+
+    steps: tuple[ReleaseStep, ...] = ()
+    problems: tuple[StackProblem, ...] = ()
+    warnings: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    release: int = 0
+    """The number of the release to follow, or 0 if this was a dry run or there is nothing to do."""
+    restores: int = 0
+    """The number of the release that a rollback returns to."""
+    unfinished: tuple[Service, ...] = ()
+    """Services that the release does not wait for but the operator should: unchanged services that have not converged,
+    and services outside the stack that receive a new secret or config.
+    """
+
+
+@frozen
+class StepProgress:
+    """The progress of a service whose step has been applied."""
+
+    name: str
+    progress: ServiceProgress
+
+
+@frozen
+class ReleaseProgress:
+    """A report of a release's state, and of the services that it is waiting for."""
+
+    release: Release
+    """The release, without its steps and parts."""
+    services: tuple[StepProgress, ...] = ()
+    text: str = ""
+    """A description of anything else that the release is waiting for, such as an image."""
+    has_started: bool = False
+    """Whether the leader has applied every step that does not have to wait."""

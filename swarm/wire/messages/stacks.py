@@ -1,0 +1,99 @@
+"""Operator requests that deploy stacks, roll them back, and read their history. `name` is always a stack's name.
+
+A declaration may contain the content of secrets. No reply does.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.stacks import FailurePolicy, Release, StackDeclaration
+from swarm.plan.stacks.reports import DeployResult as DeployResult
+from swarm.plan.stacks.reports import ReleaseProgress as ReleaseProgress
+from swarm.plan.stacks.reports import StackProblem as StackProblem
+from swarm.plan.stacks.reports import StepProgress as StepProgress
+from swarm.runtime.message import Request, Subscribe
+from swarm.wire.registry import OPERATORS, At, Lane, wire_message
+
+
+@wire_message("stacks.deploy", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@frozen
+class DeployStack(Request[DeployResult]):
+    """Validate a whole stack and create a release, which the leader then carries out. It supersedes a running release.
+
+    Fails with PRECONDITION if a manager is too old to store releases.
+    """
+
+    declaration: StackDeclaration
+    prune: bool = False
+    plan_only: bool = False
+    message: str = ""
+    on_failure: FailurePolicy = FailurePolicy.AUTO
+    timeout_s: float = 0.0
+    """Seconds for which a stalled service is given the chance to recover, or 0 for the default."""
+    upload: str = ""
+    """The ID under which `UploadStackFragment` sent the rest of a large declaration."""
+
+
+@wire_message("stacks.upload", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@frozen
+class UploadStackFragment(Request[str]):
+    """Send a fragment of a declaration that is too large for one request, and return the upload's ID.
+
+    The leader keeps the fragments in memory for a short time. Fails with NOT_FOUND if it no longer has the upload.
+    """
+
+    declaration: StackDeclaration
+    upload: str = ""
+    """The ID of the upload to extend, or empty to start one."""
+
+
+@wire_message("stacks.rollback", to="stacks", at=At.LEADER, roles=OPERATORS)
+@frozen
+class RollbackStack(Request[DeployResult]):
+    """Create a release that restores an earlier one without running any job."""
+
+    name: str
+    to_release: int | None = None
+    """The release to restore, or None for the last successful release before the current one."""
+    plan_only: bool = False
+    message: str = ""
+    timeout_s: float = 0.0
+
+
+@wire_message("stacks.remove", to="stacks", at=At.LEADER, roles=OPERATORS)
+@frozen
+class RemoveStack(Request[bool]):
+    """Cancel the stack's running release and delete its history. Return False if the store has no such stack.
+
+    The stack's services and other objects are removed by their own requests.
+    """
+
+    name: str
+    keeps_history: bool = False
+    """Whether only to cancel the running release, so that it does not recreate objects while they are being removed."""
+
+
+@frozen
+class ReleaseView:
+    """A release, with its author's display name."""
+
+    release: Release
+    by: str = ""
+
+
+@wire_message("stacks.history", to="stacks", at=At.LEADER, roles=OPERATORS)
+@frozen
+class ListReleases(Request[tuple[ReleaseView, ...]]):
+    """List the history of a stack, newest first. Fails with NOT_FOUND if there is no such stack."""
+
+    name: str
+
+
+@wire_message("stacks.progress", to="stacks", at=At.LEADER, roles=OPERATORS)
+@frozen
+class WatchRelease(Subscribe[ReleaseProgress]):
+    """Stream a release's progress until it has finished. Fails with NOT_FOUND if the release does not exist."""
+
+    name: str
+    number: int
