@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, TypeAlias
 
-from attrs import frozen
+from attrs import fields_dict, frozen
 
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.ca.identity import Peer
@@ -32,6 +32,8 @@ from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.table import LABELS_RULE, SPEC_FIELD_RULES
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.specs import ServiceSpec
+from swarm.model.specs.networks import NetworkSpec
+from swarm.model.stacks import ExternalObject, StackDeclaration, StackFile, VolumeCopies
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
@@ -119,6 +121,10 @@ REQUEST_ALLOW_LIST = AllowList({
     control.RemoveService: allow_fields("who"),
     stacks.DeployStack: {"declaration": _DECLARATION_RULE, **allow_fields("prune plan_only message on_failure timeout_s upload")},
     stacks.UploadStackFragment: {"declaration": _DECLARATION_RULE, "upload": UNRESTRICTED_RULE},
+    **{
+        cls: dict.fromkeys(fields_dict(cls), _DECLARATION_RULE)
+        for cls in (StackDeclaration, StackFile, NetworkSpec, VolumeCopies, ExternalObject)
+    },
     stacks.RollbackStack: allow_fields("name to_release plan_only message timeout_s"),
     stacks.RemoveStack: allow_fields("name keeps_history"),
     cron_runs.StartJobRun: allow_fields("who"),
