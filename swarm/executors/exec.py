@@ -55,6 +55,8 @@ class FileStat:
     is_directory: bool
     link: str = ""
     """The target of a symbolic link, or an empty string for any other file."""
+    tmpfs_below: tuple[str, ...] = ()
+    """The tmpfs mount points below a container's directory, as relative paths. A copy cannot read or write their files."""
 
 
 ExecOutputCallback: TypeAlias = Callable[[bytes, bool], Awaitable[object]]

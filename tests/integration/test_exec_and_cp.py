@@ -36,6 +36,7 @@ def containers(cluster: LocalCluster, busybox_image: str) -> Iterator[str]:
     """Start a container service on another worker and provide its name."""
     cluster.start("d", "worker", "--executor", "docker")
     flags = ["--name", "box", "--image", busybox_image, "--stop-grace-period", "0s"]
+    flags += ["--mount", "type=tmpfs,target=/app/cache"]
     cluster.run("svc", "create", *flags, "--", "sleep", "1000", node="m")
     yield "box"
     cluster.run("svc", "rm", "box", node="m")
@@ -140,6 +141,35 @@ def test_exec_works_in_a_container_on_another_node(cluster: LocalCluster, contai
 @pytest.mark.needs("engine")
 def test_cp_works_with_a_container_on_another_node(cluster: LocalCluster, containers: str, tmp_path: Path) -> None:
     check_files(cluster, containers, "/bin", tmp_path)
+
+
+@pytest.mark.needs("engine")
+def test_cp_refuses_paths_that_a_tmpfs_hides(cluster: LocalCluster, containers: str, tmp_path: Path) -> None:
+    (tmp_path / "app" / "cache").mkdir(parents=True)
+    file = tmp_path / "app" / "cache" / "file"
+    file.write_text("text")
+    assert run(cluster, "exec", containers, "sh", "-c", "ln -s /app/cache /link && echo x >/link/x")[0] == 0
+    for source, target in (
+        (file, f"{containers}:/dev/shm"),
+        (f"{containers}:link/x", tmp_path),
+        (tmp_path / "app", f"{containers}:/"),
+    ):
+        code, _, error = run(cluster, "cp", str(source), str(target))
+        assert code == 1 and b"in-memory file system" in error
+    code, _, error = run(cluster, "cp", f"{containers}:/app", str(tmp_path / "back"))
+    assert code == 0 and b"warning: /app/cache in box" in error
+
+
+@pytest.mark.needs("engine")
+def test_cp_into_a_container_keeps_owners_only_on_request(
+    cluster: LocalCluster, containers: str, tmp_path: Path
+) -> None:
+    file, owner = tmp_path / "file", os.geteuid() or 4321
+    file.write_text("text")
+    os.chown(file, owner, -1)
+    assert run(cluster, "cp", str(file), f"{containers}:/plain")[0] == 0
+    assert run(cluster, "cp", "-a", str(file), f"{containers}:/kept")[0] == 0
+    assert run(cluster, "exec", containers, "stat", "-c", "%u", "/plain", "/kept")[1].split() == [b"0", b"%d" % owner]
 
 
 @pytest.mark.needs("engine")

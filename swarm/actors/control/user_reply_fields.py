@@ -517,7 +517,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     UnrotatedNode: _build_field_rules("node_id name state until"),
     # Events, logs, diagnostics and exec
     ExecOutput: _build_field_rules("data is_error exit_code found is_direct"),
-    FileStat: _build_field_rules("name is_directory link"),
+    FileStat: _build_field_rules("name is_directory link tmpfs_below"),
     LogItem: _build_field_rules("line task_name node_name", note=filter_text),
     TaskLogLine: _build_field_rules("task_id node_id stream at data ending", gap=filter_text),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),

@@ -14,7 +14,7 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from posixpath import basename, dirname, normpath
+from posixpath import basename, dirname, join, normpath
 from typing import IO, cast
 
 from attrs import frozen
@@ -67,7 +67,7 @@ def copy_files(context: Context, source: str, target: str, *, preserve_ownership
         exit_with_usage_error(f"{source} is missing a path: write {source}PATH, as in {source}/tmp/report.txt")
     try:
         if source_path.who:
-            _copy_from_task(context, source_path, target_path.path)
+            _copy_from_task(context, source_path, target_path.path, preserve_ownership)
         else:
             _copy_to_task(context, source_path, target_path, preserve_ownership)
     except SwarmError as error:
@@ -79,9 +79,11 @@ def copy_files(context: Context, source: str, target: str, *, preserve_ownership
 
 
 # --- out of a task --------------------------------------------------------------------------------------------------
-def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
-    if _stat_in_task(context, source.who, source.path) is None:
+def _copy_from_task(context: Context, source: CopyPath, target: str, preserve_ownership: bool) -> None:
+    existing = _stat_in_task(context, source.who, source.path)
+    if existing is None:
         exit_with_error(f"{source.path} does not exist in {source.who}")
+    _warn_about_tmpfs(source, existing)
     with _open_exec_session(context, source.who, FileCopySpec(normpath(source.path))) as client:
         output = _TaskReader(client)
         if target == STDIO_ARCHIVE_PATH:
@@ -101,7 +103,7 @@ def _copy_from_task(context: Context, source: CopyPath, target: str) -> None:
             if _is_stream_path(target):
                 tar_archives.write_single_file_content(archive, target)
             else:
-                unpack(archive, directory, name)
+                unpack(archive, directory, name, keeps_owners=preserve_ownership)
         while output.read(CHUNK_BYTES):
             pass  # Drain the padding of the archive's last block, then the exit code.
 
@@ -119,14 +121,18 @@ def _is_stream_path(target: str) -> bool:
     return is_special or _DESCRIPTOR_PATH_PATTERN.fullmatch(os.path.abspath(target)) is not None
 
 
-def unpack(archive: tarfile.TarFile, directory: str, root_name: str) -> None:
+def unpack(archive: tarfile.TarFile, directory: str, root_name: str, *, keeps_owners: bool = False) -> None:
     """Unpack an archive into `directory`. The first component of each path becomes `root_name`, unless that is empty.
 
     Nothing outside of `directory` changes, whatever the archive and the directory contain. Raises `TarError` or
     `OSError`.
     """
     tar_archives.extract_archive(
-        archive, directory, root_name, lambda path: note(f"skipped {path!r}: devices and FIFOs are not copied")
+        archive,
+        directory,
+        root_name,
+        lambda path: note(f"skipped {path!r}: devices and FIFOs are not copied"),
+        keeps_owners=keeps_owners,
     )
 
 
@@ -149,6 +155,10 @@ def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, preserve
             exit_with_error(f"there is no directory {directory} in {target.who}")
     elif source.is_directory_contents:
         name = "."
+    if existing is not None and source.path == STDIO_ARCHIVE_PATH:
+        _warn_about_tmpfs(target, existing)
+    elif existing is not None:
+        _refuse_files_for_tmpfs(source.path, name, target, existing)
     with _open_exec_session(
         context, target.who, FileCopySpec(directory, is_written=True, keeps_owners=preserve_ownership)
     ) as client:
@@ -158,10 +168,36 @@ def _copy_to_task(context: Context, source: CopyPath, target: CopyPath, preserve
                 to_task.write(data)
         else:
             with tarfile.open(fileobj=cast(IO[bytes], to_task), mode="w|", format=tarfile.PAX_FORMAT) as archive:
-                tar_archives.add_to_archive(archive, source.path, name)
+                tar_archives.add_to_archive(archive, source.path, name, keeps_owners=preserve_ownership)
         to_task.send_eof()
         while _TaskReader(client).read(CHUNK_BYTES):
             pass
+
+
+def _refuse_files_for_tmpfs(source: str, name: str, target: CopyPath, directory: FileStat) -> None:
+    """Exit with an error if copying `source` into the target directory as `name` would put files under a tmpfs mount,
+    where the task would not see them.
+    """
+    prefix = "" if name == "." else f"{name}/"
+    for mount in directory.tmpfs_below:
+        if not f"{mount}/".startswith(prefix):
+            continue
+        local = os.path.join(source, mount[len(prefix) :])
+        if os.path.isdir(local) and os.listdir(local):
+            exit_with_error(
+                f"cannot copy {os.path.normpath(local)}: {_describe_tmpfs(target, mount)}",
+                hint="pipe the files through `swarm exec -i` with `tar` instead",
+            )
+
+
+def _warn_about_tmpfs(path: CopyPath, directory: FileStat) -> None:
+    for mount in directory.tmpfs_below:
+        note(f"warning: {_describe_tmpfs(path, mount)}")
+
+
+def _describe_tmpfs(path: CopyPath, mount: str) -> str:
+    mount_point = normpath(join(path.path, mount))
+    return f"{mount_point} in {path.who} is an in-memory file system, which the Docker Engine cannot copy to or from"
 
 
 def _stat_in_task(context: Context, name_or_id: str, path: str) -> FileStat | None:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import base64
 import json
 from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Any
 from urllib.parse import quote
 
 import trio
 from attrs import define
 
-from swarm.executors.base import TemporaryError
+from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.connection.calls import HijackedEngineConnection, RawEngineClient, format_engine_refusal
+from swarm.executors.docker.hidden_mounts import ContainerMounts, make_absolute_path
 from swarm.executors.docker.redaction import hide_mount_options
 from swarm.executors.exec import ExecOutputCallback, FileCopySpec, FileStat, StreamOnlyMixin
 from swarm.http.client import HttpClientError
 from swarm.http.values import Response
+from swarm.model.text.quote import truncate_input
 from swarm.moved import add_released_names
 
 GO_FILE_MODE_DIRECTORY_BIT = 1 << 31
@@ -30,24 +34,58 @@ async def open_archive(engine: RawEngineClient, container: str, copy: FileCopySp
     target = f"/containers/{container}/archive?path={quote(copy.path, safe='/')}"
     if not copy.is_written:
         return ArchiveDownload(await engine.open("GET", target))
-    target += "&noOverwriteDirNonDir=true" + ("&copyUIDGID=true" if copy.keeps_owners else "")
+    # The engine keeps the owners that the archive records. Its `copyUIDGID` option is not used for `keeps_owners`,
+    # because that option replaces them with the container's user.
+    target += "&noOverwriteDirNonDir=true"
     head = "Connection: close", "Content-Type: application/x-tar", "Transfer-Encoding: chunked"
     return ArchiveUpload(await engine.hijack("PUT", target, head))
 
 
 async def stat_container_path(engine: RawEngineClient, container: str, path: str) -> FileStat | None:
     for _ in range(SYMLINK_DEPTH_MAX):
-        connection = await engine.hijack(
-            "HEAD", f"/containers/{container}/archive?path={quote(path, safe='/')}", ("Connection: close",)
-        )
-        async with connection.stream:
-            if await connection.read_head() != 200:
-                return None
-        stat = json.loads(base64.b64decode(connection.get_header("X-Docker-Container-Path-Stat")))
+        stat = await _fetch_path_stat(engine, container, path)
+        if stat is None:
+            return None
         if not stat["linkTarget"]:
             return FileStat(stat["name"], bool(stat["mode"] & GO_FILE_MODE_DIRECTORY_BIT))
         path = stat["linkTarget"]
     return None
+
+
+async def resolve_visible_path(
+    engine: RawEngineClient, container: str, mounts: ContainerMounts, path: str
+) -> PurePosixPath:
+    """Resolve the symbolic links in a container's path, which need not exist. Raise `ExecutorError` if the path is on a
+    mount that the archive API cannot see.
+    """
+    # The engine reports a link's target only for the last component, so each component is looked up in turn.
+    resolved, exists = PurePosixPath("/"), True
+    for name in make_absolute_path(path).parts[1:]:
+        resolved /= name
+        if exists:
+            stat = await _fetch_path_stat(engine, container, str(resolved))
+            exists = stat is not None
+            if stat is not None and stat["linkTarget"]:
+                resolved = make_absolute_path(stat["linkTarget"])
+    mount = mounts.find_hidden_mount(resolved)
+    if mount is not None:
+        raise ExecutorError(
+            f"cannot copy {truncate_input(path)}: {mount} is an in-memory file system, which the Docker Engine cannot "
+            "copy to or from; pipe the data through `swarm exec -i` with `cat` or `tar` instead"
+        )
+    return resolved
+
+
+async def _fetch_path_stat(engine: RawEngineClient, container: str, path: str) -> dict[str, Any] | None:
+    """Return the engine's description of a path without following a final symbolic link, or None if it does not exist."""
+    connection = await engine.hijack(
+        "HEAD", f"/containers/{container}/archive?path={quote(path, safe='/')}", ("Connection: close",)
+    )
+    async with connection.stream:
+        if await connection.read_head() != 200:
+            return None
+    stat: dict[str, Any] = json.loads(base64.b64decode(connection.get_header("X-Docker-Container-Path-Stat")))
+    return stat
 
 
 @define(eq=False)

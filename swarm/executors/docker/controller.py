@@ -23,7 +23,7 @@ from attrs import evolve, frozen
 
 from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskExited, TemporaryError, Workload
 from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
-from swarm.executors.docker.archives import open_archive, stat_container_path
+from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
 from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
@@ -34,6 +34,7 @@ from swarm.executors.docker.config import (
 from swarm.executors.docker.connection.engine import EngineRefused
 from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
 from swarm.executors.docker.foreign_writers import check_no_foreign_writer
+from swarm.executors.docker.hidden_mounts import parse_container_mounts
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
     EXITED_STATES,
@@ -260,11 +261,24 @@ class DockerController:
 
     @_redact_errors
     async def copy(self, copy: FileCopySpec) -> ExecProcess:
+        await self._check_copy_path(copy.path)
         return await open_archive(self._services.programs.engine, self._name, copy)
 
     @_redact_errors
     async def file_stat(self, path: str) -> FileStat | None:
-        return await stat_container_path(self._services.programs.engine, self._name, path)
+        tmpfs_below = await self._check_copy_path(path)
+        stat = await stat_container_path(self._services.programs.engine, self._name, path)
+        return None if stat is None else evolve(stat, tmpfs_below=tmpfs_below)
+
+    async def _check_copy_path(self, path: str) -> tuple[str, ...]:
+        """Raise `ExecutorError` if the engine cannot copy to or from a path. Return the tmpfs mount points below it."""
+        container_info = await self._inspect()
+        if container_info is None:
+            return ()  # The archive call reports the missing container.
+        mounts = parse_container_mounts(container_info)
+        return mounts.list_tmpfs_below(
+            await resolve_visible_path(self._services.programs.engine, self._name, mounts, path)
+        )
 
     # --- helpers ---------------------------------------------------------------------------------------------------
     def _redact(self, text: str) -> str:

@@ -42,17 +42,23 @@ _READ_CHUNK_BYTES = 256 << 10
 _PathComponents = tuple[str, ...]
 
 
-def add_to_archive(archive: tarfile.TarFile, path: str, name: str) -> None:
-    """Add a file or a directory tree to an archive under `name`. If a path is longer than PATH_MAX, raise an `OSError`
-    that includes the path.
+def add_to_archive(archive: tarfile.TarFile, path: str, name: str, *, keeps_owners: bool = False) -> None:
+    """Add a file or a directory tree to an archive under `name`. The members belong to root unless `keeps_owners` is
+    set. If a path is longer than PATH_MAX, raise an `OSError` that includes the path.
     """
     pending = [(path, name)]
     while pending:
         path, name = pending.pop()
-        archive.add(path, name, recursive=False)
+        archive.add(path, name, recursive=False, filter=None if keeps_owners else _reset_owner)
         if stat.S_ISDIR(os.lstat(path).st_mode):
             entries = sorted(os.listdir(path), reverse=True)
             pending += [(os.path.join(path, entry), os.path.join(name, entry)) for entry in entries]
+
+
+def _reset_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    return member
 
 
 def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
@@ -61,13 +67,21 @@ def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
         return tarfile.open(fileobj=source, mode="r|", tarinfo=_SizeLimitedTarInfo)
 
 
-def extract_archive(archive: tarfile.TarFile, target_dir: str, name: str, on_skipped: Callable[[str], None]) -> None:
+def extract_archive(
+    archive: tarfile.TarFile,
+    target_dir: str,
+    name: str,
+    on_skipped: Callable[[str], None],
+    *,
+    keeps_owners: bool = False,
+) -> None:
     """Unpack an archive into a directory. If `name` is not empty, it replaces the first component of each path.
 
-    `on_skipped` is called with the paths of devices and FIFOs, which are not created. Raises `TarError` or `OSError`.
+    `on_skipped` is called with the paths of devices and FIFOs, which are not created. The files belong to the caller,
+    unless `keeps_owners` is set and the caller is root. Raises `TarError` or `OSError`.
     """
     _refuse_copied_links(target_dir)
-    with closing(_ArchiveExtraction(archive, target_dir)) as extraction:
+    with closing(_ArchiveExtraction(archive, target_dir, keeps_owners)) as extraction:
         for member in _list_members(archive):
             parts = _split_path(rename_member_root(member.name, name))
             with _translate_member_errors(member):
@@ -78,7 +92,7 @@ def extract_archive(archive: tarfile.TarFile, target_dir: str, name: str, on_ski
                 elif member.issym():
                     if parts == (name,):
                         _refuse_link_to_directory(target_dir, name, member.linkname)
-                    extraction.add_symbolic_link(parts, member.linkname)
+                    extraction.add_symbolic_link(parts, member)
                 elif member.islnk():
                     extraction.add_hard_link(parts, _split_path(rename_member_root(member.linkname, name)))
                 else:
@@ -152,8 +166,9 @@ def _split_path(path: str) -> _PathComponents:
 class _ArchiveExtraction:
     """The state of unpacking one archive. Paths are tuples of components below the target directory."""
 
-    def __init__(self, archive: tarfile.TarFile, target_dir: str) -> None:
+    def __init__(self, archive: tarfile.TarFile, target_dir: str, keeps_owners: bool) -> None:
         self._archive = archive
+        self._keeps_owners = keeps_owners and os.geteuid() == 0
         self._stack = DirectoryStack(target_dir)
         self._created: set[str] = set()
         """The paths of the files and links that this archive has created."""
@@ -189,11 +204,14 @@ class _ArchiveExtraction:
                 _copy_bytes(self._archive, file, size)
             file.truncate(member.size)
             file.flush()
-            _set_metadata(file.fileno(), member)
+            _set_metadata(file.fileno(), member, self._keeps_owners)
 
-    def add_symbolic_link(self, parts: _PathComponents, destination: str) -> None:
+    def add_symbolic_link(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
         with self._replace_atomically(parts) as (temporary, parent):
-            os.symlink(destination, temporary, dir_fd=parent)
+            os.symlink(member.linkname, temporary, dir_fd=parent)
+            if self._keeps_owners:
+                with suppress(OSError):
+                    os.chown(temporary, member.uid, member.gid, dir_fd=parent, follow_symlinks=False)
             os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
             if os.lstat(temporary, dir_fd=parent).st_mtime != COPIED_LINK_MTIME:
                 link = shorten_path("/".join(parts))
@@ -222,7 +240,7 @@ class _ArchiveExtraction:
             with self._stack.annotate_errors(), _translate_member_errors(member):
                 descriptor = os.open(".", os.O_RDONLY, dir_fd=self._stack.descriptor)
                 try:
-                    _set_metadata(descriptor, member)
+                    _set_metadata(descriptor, member, self._keeps_owners)
                 finally:
                     os.close(descriptor)
 
@@ -280,11 +298,11 @@ def _copy_bytes(archive: tarfile.TarFile, target: IO[bytes], size: int) -> None:
         size -= len(data)
 
 
-def _set_metadata(descriptor: int, member: tarfile.TarInfo) -> None:
-    """Set a file's owner (only when running as root), mode and modification time. The setuid and setgid bits are
+def _set_metadata(descriptor: int, member: tarfile.TarInfo, sets_owner: bool) -> None:
+    """Set a file's owner (only if `sets_owner` is true), mode and modification time. The setuid and setgid bits are
     dropped. A file system may not support all of these attributes.
     """
-    if os.geteuid() == 0:
+    if sets_owner:
         with suppress(OSError):
             os.fchown(descriptor, member.uid, member.gid)
     with suppress(OSError):
