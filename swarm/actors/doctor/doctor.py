@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import chain
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 import swarm
 from swarm.actors.context import ManagerContext
@@ -31,20 +31,24 @@ from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.versions import VERSION
 from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.plan.doctor.cluster import MemberState, check_cluster
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
+from swarm.plan.doctor.lingering_networks import drop_lingering_networks, drop_unused_paths
 from swarm.plan.doctor.node_findings import (
     ExaminedNode,
     NodeBaseline,
     check_node,
     compute_median_clock_offset_s,
+    find_newest_version,
     mark_locked_managers,
 )
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select_probe_pairs
 from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
+from swarm.plan.doctor.service_health import check_service_health
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.leases import find_lease_holders
@@ -102,8 +106,15 @@ class Doctor(OperatorApiActor):
         view = await self._read_latest_view()
         target_node = find_node(view, request.node) if request.node else None
         nodes = list(view.nodes()) if target_node is None else _select_comparison_nodes(target_node, view.nodes())
-        examined = await self._examine_nodes(view, nodes, sink)
+        examined = await _drop_lingering_networks(view, await self._examine_nodes(view, nodes, sink))
         connectivity = await self._probe_connectivity(examined, target_node, all_pairs=request.all_pairs)
+        # A node's last task on a network may also have ended during the probes.
+        examined = await _drop_lingering_networks(view, examined)
+        by_id = {examined_node.node.id: examined_node for examined_node in examined}
+        connectivity = evolve(
+            connectivity,
+            facts={id: drop_unused_paths(facts, by_id[id], by_id) for id, facts in connectivity.facts.items()},
+        )
         findings = await self._evaluate_nodes(view, examined, connectivity, is_whole_cluster=target_node is None)
         used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
@@ -193,7 +204,9 @@ class Doctor(OperatorApiActor):
             compute_median_clock_offset_s(examined_nodes),
             cluster.settings.autolock,
             find_lease_holders(view),
+            VERSION,
         )
+        norm = find_newest_version(norm, examined_nodes)
         findings: list[Finding] = []
         if is_whole_cluster:
             findings += check_cluster(
@@ -223,10 +236,20 @@ class Doctor(OperatorApiActor):
                 await trio.lowlevel.checkpoint()
         for count, service in enumerate(list(view.services()), 1):
             findings += check_waiting_tasks(view, service, troubled, self._clock.now())
+            findings += check_service_health(view, service, self._clock.now())
             findings += find_excess_privileges(view, service)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         return findings
+
+
+async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:
+    results = []
+    for count, examined in enumerate(examined_nodes, 1):
+        results.append(drop_lingering_networks(view, examined))
+        if count % ITEMS_PER_CHECKPOINT == 0:
+            await trio.lowlevel.checkpoint()
+    return results
 
 
 def _select_comparison_nodes(target_node: Node, nodes: Collection[Node]) -> list[Node]:

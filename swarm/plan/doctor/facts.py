@@ -44,6 +44,7 @@ class Check(StrEnum):
     IMAGE = "image"
     LOG = "log"
     VOLUME = "volume"
+    SERVICE = "service"
     ACCESS = "access"
 
 

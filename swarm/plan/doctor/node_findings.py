@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
@@ -47,6 +48,7 @@ ENABLE_WATCHDOG_COMMAND = (
 """The shell command that makes systemd send keepalives to the hardware watchdog. If the host has no watchdog device,
 the kernel's software watchdog is used.
 """
+_RELEASE_PATTERN = re.compile(r"(\d{1,9}(?:\.\d{1,9}){0,9})(.*)")
 
 
 @frozen
@@ -61,6 +63,8 @@ class ExaminedNode:
     """True if the node has reported to another manager that it is locked."""
     needs_engine: bool = True
     """False if no service in the cluster runs containers."""
+    has_lingering_networks: bool = False
+    """True if networks that the node no longer uses have been removed from its reply."""
 
     def make_finding(self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False) -> Finding:
         """Return a finding for this node, with a remedy to be run on the node itself."""
@@ -92,7 +96,7 @@ class NodeBaseline:
     """The reference values against which nodes are checked."""
 
     release: str
-    """The version of swarm that the leader runs."""
+    """The newest version of swarm that any node runs."""
     now: Instant
     """The current time by the leader's clock."""
     clock_s: float = 0.0
@@ -101,6 +105,34 @@ class NodeBaseline:
     """True if managers need an unlock key when they start."""
     holders: frozenset[NodeId] = frozenset()
     """The nodes that run at-most-one tasks, of which two instances must never run at the same time."""
+    protocol_version: int = 0
+    """The protocol version of the node that runs `release`. It tells apart builds with the same version number."""
+    newest_node: str = "the leader"
+    """The name of a node that runs `release`."""
+
+
+def find_newest_version(baseline: NodeBaseline, examined_nodes: Sequence[ExaminedNode]) -> NodeBaseline:
+    """Return the baseline with the newest version that any of the nodes runs, if that is newer than its own.
+
+    The leader is not necessarily upgraded first, and the nodes that need attention are the older ones.
+    """
+    for examined in examined_nodes:
+        if isinstance(examined.answer, TimedNodeFacts):
+            release, protocol_version = examined.answer.facts.release, examined.node.description.version
+            if _get_version_key(release, protocol_version) > _get_version_key(
+                baseline.release, baseline.protocol_version
+            ):
+                baseline = evolve(
+                    baseline, release=release, protocol_version=protocol_version, newest_node=examined.name
+                )
+    return baseline
+
+
+def _get_version_key(release: str, protocol_version: int) -> tuple[int, tuple[int, ...], bool, str]:
+    """Return a key that sorts versions from oldest to newest. A pre-release, such as `1.0rc1`, precedes its release."""
+    match = _RELEASE_PATTERN.match(release)
+    numbers, suffix = (tuple(map(int, match[1].split("."))), match[2]) if match else ((), release)
+    return protocol_version, numbers, not suffix or suffix.startswith(("+", ".post")), suffix
 
 
 def compute_median_clock_offset_s(examined_nodes: Sequence[ExaminedNode]) -> float:
@@ -140,7 +172,7 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
             examined_node, examined_node.answer, is_locked=baseline.is_locked and is_manager
         )
         return
-    yield from _check_reported_state(examined_node, examined_node.answer, baseline.release)
+    yield from _check_reported_state(examined_node, examined_node.answer, baseline)
     yield from _check_clock_and_certificate(examined_node, examined_node.answer, baseline)
     uses_networks = bool(examined_node.node.number) and "docker" in examined_node.node.description.executors
     machine = examined_node.answer.facts.machine
@@ -211,7 +243,7 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
 
 
 def _check_reported_state(
-    examined_node: ExaminedNode, timed_facts: TimedNodeFacts, leader_release: str
+    examined_node: ExaminedNode, timed_facts: TimedNodeFacts, baseline: NodeBaseline
 ) -> Iterator[Finding]:
     """Yield findings for the state, notes and version that the node reports."""
     facts = timed_facts.facts
@@ -222,10 +254,13 @@ def _check_reported_state(
     for note in facts.notes:
         if not note.startswith(runtime_notes):
             yield examined_node.make_finding(Check.NOTE, note, "swarm status")
-    if facts.release != leader_release:
+    own, newest, protocol_version = facts.release, baseline.release, examined_node.node.description.version
+    if own == newest and protocol_version < baseline.protocol_version:
+        own, newest = f"{own} (protocol {protocol_version})", f"{newest} (protocol {baseline.protocol_version})"
+    if own != newest:
         text = (
-            f"this node runs swarm {facts.release}, but the leader runs {leader_release}: install the newer version, "
-            "then restart the daemon"
+            f"this node runs swarm {own}, but {baseline.newest_node} runs {newest}: install that version here, then "
+            "restart the daemon"
         )
         yield examined_node.make_finding(Check.VERSION, text, f"swarm --version; {RESTART_COMMAND}")
 

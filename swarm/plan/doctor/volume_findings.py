@@ -186,14 +186,14 @@ def check_waiting_tasks(
         spec = view.spec_of(task)
         if (
             spec is not None
-            and _is_waiting_for_volume(spec, task)
+            and is_waiting_for_volume(spec, task)
             and not _is_wait_explained(view, spec, task, reported_volumes)
         ):
             return [_build_wait_finding(view, service, spec, task, now)]
     return []
 
 
-def _is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
+def is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
     """Return True if the task's error message is about a volume.
 
     The message is free text. All volume errors contain the word "volume", except for the scheduler's error about a CSI

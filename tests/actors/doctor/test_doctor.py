@@ -10,17 +10,29 @@ from swarm.actors.doctor.examiner import EXAMINER_ACTOR_NAME, LOCKED_NOTICES_MAX
 from swarm.actors.doctor.service_probes import PROBED_TASK_AGE_MIN_S
 from swarm.model.addresses.published_ports import get_mesh_address
 from swarm.model.ids import NodeId
-from swarm.model.specs import Port, ProcessSpec, Replicated, ServiceSpec, TaskSpec
-from swarm.model.states import PublishMode, Role
+from swarm.model.specs import (
+    ContainerSpec,
+    Global,
+    NetworkAttachment,
+    Placement,
+    Port,
+    ProcessSpec,
+    Replicated,
+    ServiceSpec,
+    TaskSpec,
+)
+from swarm.model.states import Availability, PublishMode, Role
 from swarm.plan.doctor.facts import Check, KernelTable, KernelTableName, MachineFacts
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import draw_faults, heal, pick_manager
+from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.sim.images import make_sharing_executors
 from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import World, run_world
-from swarm.wire.messages.control import CreateService, ListNodes, UpdateNode
+from swarm.wire.messages.control import CreateService, GetNode, ListNodes, UpdateNode
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster, ExamineNode, ReportManagerLocked
+from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.node import NodeStatusView
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import DenyAllHandler
@@ -94,9 +106,21 @@ def test_blocked_network_path_is_attributed_to_the_blocking_node() -> None:
         assert (finding.check, finding.on, len(finding.peers)) == (Check.PACKETS, "w1", 4)
         assert (await examine(world, "m2", "w2")).findings[0].check == Check.PACKETS, "it names w1"
 
+    assert run_world("doctor and the ways", story).violations == []
+
+
+def test_blocked_network_is_reported_only_while_the_node_has_a_task_on_it() -> None:
+    async def story(world: World) -> None:
+        world.executors = simulated_containers
+        await world.boot(managers=3, workers=2)
+        await world.ask("m1", CreateNetwork("back"))
+        task = TaskSpec(ContainerSpec("web"), networks=(NetworkAttachment("back"),))
+        await world.ask("m1", CreateService(ServiceSpec("web", task, Global())))
+        await world.converge(within_s=60)
         for node in world.nodes.values():
             node.machine.facts = MachineFacts(networks=(1,))
         assert (await examine(world, "m2")).findings == ()
+        numbers = {view.node.description.hostname: view.node.number for view in await world.ask("m1", ListNodes())}
         for name, node in world.nodes.items():
             node.machine.unheard = frozenset(
                 numbers[other] for other in numbers if name != other and "w2" in (name, other)
@@ -104,7 +128,26 @@ def test_blocked_network_path_is_attributed_to_the_blocking_node() -> None:
         (finding,) = (await examine(world, "m2")).findings
         assert (finding.check, finding.on, len(finding.peers)) == (Check.PACKETS, "w2", 4)
 
-    assert run_world("doctor and the ways", story).violations == []
+        # The node still reports the network after its task has gone, but the other nodes no longer answer it.
+        drained = (await world.ask("m1", GetNode("w2"))).node
+        await world.ask(
+            "m1", UpdateNode(drained.id, drained.version, evolve(drained.spec, availability=Availability.DRAIN))
+        )
+        await world.converge(within_s=60)
+        assert (await examine(world, "m2")).findings == ()
+
+    assert run_world("doctor and a network", story).violations == []
+
+
+def test_service_without_a_running_task_is_reported() -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        task = TaskSpec(ProcessSpec(("serve",)), placement=Placement(constraints=("node.hostname==nowhere",)))
+        await world.ask("m1", CreateService(ServiceSpec("worker", task)))
+        await trio.sleep(5)
+        assert summarize_findings(await examine(world, "m1")) == {("", Check.SERVICE)}
+
+    assert run_world("doctor and a stuck service", story).violations == []
 
 
 def test_published_port_closed_on_one_node_is_attributed_to_that_node() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN, USERSPACE_TUNNEL_PLUGIN
@@ -16,6 +17,7 @@ from swarm.plan.doctor.node_findings import (
     NodeBaseline,
     check_node,
     compute_median_clock_offset_s,
+    find_newest_version,
     mark_locked_managers,
 )
 from swarm.plan.doctor.phrases import NODE_TEXT_CHARS_MAX
@@ -121,6 +123,31 @@ def test_node_reported_state_notes_and_version_become_findings() -> None:
         Check.NOTE,
         Check.VERSION,
     ]
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "text"),
+    [
+        (("1.9", 8), ("1.10", 8), "runs swarm 1.9, but new runs 1.10:"),
+        (("2.0rc1", 8), ("2.0", 8), "runs swarm 2.0rc1, but new runs 2.0:"),
+        (("unknown", 8), ("1.0", 8), "runs swarm unknown, but new runs 1.0:"),
+        (("1.0", 8), ("1.0", 9), "runs swarm 1.0 (protocol 8), but new runs 1.0 (protocol 9):"),
+    ],
+)
+def test_older_nodes_are_told_to_upgrade_even_if_one_is_the_leader(
+    older: tuple[str, int], newer: tuple[str, int], text: str
+) -> None:
+    old, new = (
+        evolve(
+            node_with_facts(evolve(FACTS, release=release), evolve(NODE, description=NodeDescription(version=version))),
+            name=name,
+        )
+        for name, (release, version) in (("old", older), ("new", newer))
+    )
+    baseline = find_newest_version(NodeBaseline(older[0], NOW, protocol_version=older[1]), [new, old])
+    assert diagnose_node(new, baseline) == []
+    (finding,) = diagnose_node(old, baseline)
+    assert (finding.check, finding.node) == (Check.VERSION, "old") and text in finding.text
 
 
 def test_problems_known_to_managers_are_reported_for_unreachable_node() -> None:
