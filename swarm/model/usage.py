@@ -20,3 +20,13 @@ class TaskUsage:
     """The task's value for each of the service's autoscaling metrics. An entry is None if the task did not respond, and
     is always None for the CPU and memory metrics.
     """
+
+
+@frozen(weakref_slot=False)
+class MetricFailure:
+    """The reason why a task returned no value for an autoscaling metric."""
+
+    task_id: TaskId
+    metric_index: int
+    """The position of the metric in the service's autoscaling rules."""
+    error: str

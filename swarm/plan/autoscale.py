@@ -165,8 +165,8 @@ def _recommend_for_metric(
     last = [sample.value for sample in normalized if sample is not None and sample.at < now - SAMPLE_AGE_MAX_S]
     unknown = (len(normalized) - len(fresh) - len(last)) * metric.target
     text = (
-        f"{metric.measure.value} {_format_metric_value(metric, sum(fresh) / len(fresh) * share)} of "
-        f"{_format_metric_value(metric, metric.target)} wanted"
+        f"{metric.measure.value} {_format_metric_value(metric, sum(fresh) / len(fresh) * share)}; "
+        f"target {_format_metric_value(metric, metric.target)} per task"
     )
     highest = sum(fresh) + (len(normalized) - len(fresh)) * metric.target
     full = len(normalized) * metric.target

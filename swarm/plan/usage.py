@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import NANO_CPUS_PER_CORE, MetricKind, ScaleMetric, ServiceSpec
+from swarm.model.store.node_names import format_task_name
 from swarm.model.store.view import StoreView
-from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import WARMUP_S, MetricSample
+from swarm.model.usage import MetricFailure, TaskUsage
+from swarm.plan.autoscale import SAMPLE_AGE_MAX_S, WARMUP_S, MetricSample
+from swarm.plan.formatting import truncate_text
 
 ALL_SERVICES = ServiceId("*")
 """The wildcard service ID, used when a client watches all services."""
@@ -25,6 +27,8 @@ TASKS_PER_REPLY_MAX = 2_000
 """The maximum number of tasks whose usage is sent to a client in one reply, about 100 kB."""
 USAGE_RETENTION_S = 60.0
 """Seconds for which a task's last reported usage is kept and shown."""
+METRIC_ERROR_LENGTH_MAX = 200
+"""The maximum length of a metric's error message, which may quote the task's output."""
 
 
 @frozen
@@ -48,6 +52,8 @@ class UsageTracker:
     """The metrics of each autoscaled service."""
     verdicts: dict[ServiceId, str] = field(factory=dict)
     """A description of the latest scaling decision for each autoscaled service."""
+    failures: dict[ServiceId, dict[int, tuple[MetricFailure, float]]] = field(factory=dict)
+    """For each autoscaled service, the latest failure of each metric and its time, by the metric's index."""
     version: int = 0
     """A counter that is incremented whenever the set of measured services changes."""
     _watched: dict[ServiceId, float] = field(factory=dict)
@@ -55,7 +61,7 @@ class UsageTracker:
 
     def clear(self) -> None:
         """Discard all state, because this manager is no longer the leader."""
-        for table in (self.tasks, self.scaled, self.verdicts, self._watched):
+        for table in (self.tasks, self.scaled, self.verdicts, self.failures, self._watched):
             table.clear()
 
     # --- services to measure ---------------------------------------------------------------------------------------
@@ -76,6 +82,8 @@ class UsageTracker:
         for service_id in stale:
             del self._watched[service_id]
         self.version += bool(stale) or services != self.scaled
+        # Failures refer to metrics by index, so they are obsolete once a service's metrics change.
+        self.failures = {id: kept for id, kept in self.failures.items() if services.get(id) == self.scaled[id]}
         self.scaled = dict(services)
         self.verdicts = {id: text for id, text in self.verdicts.items() if id in services}
         for task_id in [task_id for task_id, report in self.tasks.items() if report.at < now - USAGE_RETENTION_S]:
@@ -120,6 +128,27 @@ class UsageTracker:
                 ]
             )
             self.tasks[usage.task_id] = ReportedUsage(usage, now, answers)
+
+    def record_failure(self, service_id: ServiceId, failure: MetricFailure, now: float) -> None:
+        """Record why a task of the service returned no value for a metric. A failure of an unknown metric is ignored."""
+        if 0 <= failure.metric_index < len(self.scaled.get(service_id, ())):
+            failure = evolve(failure, error=shorten_metric_error(failure.error))
+            self.failures.setdefault(service_id, {})[failure.metric_index] = failure, now
+
+
+def shorten_metric_error(text: str) -> str:
+    """Return an error message as one line of at most `METRIC_ERROR_LENGTH_MAX` characters."""
+    return truncate_text(" ".join(text.split()), METRIC_ERROR_LENGTH_MAX)
+
+
+def describe_metric_failures(view: StoreView, service_id: ServiceId, tracker: UsageTracker, now: float) -> list[str]:
+    """Return a note for each autoscaling metric of the service for which a task has recently returned no value."""
+    return [
+        f"{format_task_name(view, task)} returned no value for the metric "
+        f"{tracker.scaled[service_id][index].measure.value}: {failure.error}"
+        for index, (failure, at) in sorted(tracker.failures.get(service_id, {}).items())
+        if at >= now - SAMPLE_AGE_MAX_S and (task := view.task(failure.task_id)) is not None
+    ]
 
 
 def collect_metric_samples(

@@ -171,7 +171,7 @@ def test_highest_metric_wins_and_a_missing_metric_prevents_scale_down() -> None:
 def test_a_queue_that_all_tasks_share_is_counted_once() -> None:
     rules = Autoscale(1, 20, (ScaleMetric(MetricKind.TOTAL, 100, "redis-cli llen jobs"),))
     found = decide_under_steady_load([[MetricSample(650, 0)] * 4], rules)
-    assert found.replicas == 7 and found.why == "total 650 of 100 wanted"
+    assert found.replicas == 7 and found.why == "total 650; target 100 per task"
     page = Autoscale(1, 20, (ScaleMetric(MetricKind.URL, 100, "http://queue:8080/length"),))
     assert decide_under_steady_load([[MetricSample(650, 0)] * 4], page).replicas == 7
     own = Autoscale(1, 20, (ScaleMetric(MetricKind.URL, 100, "http://localhost:8080/busy"),))
@@ -179,7 +179,7 @@ def test_a_queue_that_all_tasks_share_is_counted_once() -> None:
 
 
 def test_reason_uses_the_metric_name_from_the_flag() -> None:
-    assert decide_under_steady_load([[MetricSample(91.4, 0)] * 4]).why == "cpu 91 % of 70 % wanted"
+    assert decide_under_steady_load([[MetricSample(91.4, 0)] * 4]).why == "cpu 91 %; target 70 % per task"
 
 
 # --- manual scaling and leader changes ---

@@ -8,14 +8,15 @@ from attrs import evolve
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.specs import Autoscale, MetricKind, ResourceRequirements, Resources, ScaleMetric
 from swarm.model.states import TaskState
-from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import WARMUP_S, MetricSample
+from swarm.model.usage import MetricFailure, TaskUsage
+from swarm.plan.autoscale import SAMPLE_AGE_MAX_S, WARMUP_S, MetricSample
 from swarm.plan.usage import (
     ALL_SERVICES,
     USAGE_RETENTION_S,
     USAGE_WATCH_DURATION_S,
     UsageTracker,
     collect_metric_samples,
+    describe_metric_failures,
 )
 from tests.plan.world import World, spec
 
@@ -47,6 +48,23 @@ def test_metric_without_a_new_sample_keeps_its_last_one() -> None:
     assert known.tasks[task].answers == (MetricSample(3.0, 2.0), MetricSample(7.0, 1.0))
     known.record_usage([TaskUsage(task, 0.5, answers=(None,))], 3.0)
     assert known.tasks[task].answers == (None,), "its service has other metrics now"
+
+
+def test_metric_failure_is_shown_until_it_expires_or_the_metrics_change() -> None:
+    world, tracker = World("a"), UsageTracker()
+    service = world.create(spec("web"))
+    world.run()
+    (task,) = world.running()
+    tracker.set_autoscaled_services({service: METRICS}, 0.0)
+    for index in (0, -1, 2):
+        tracker.record_failure(service, MetricFailure(task.id, index, "exit code 127:\nnot found " + "x" * 999), 1.0)
+    tracker.set_autoscaled_services({service: METRICS}, 2.0)
+    (note,) = describe_metric_failures(world.store, service, tracker, 2.0)
+    assert note.startswith("web.1 returned no value for the metric command: exit code 127: not found x")
+    assert len(note) < 300
+    assert describe_metric_failures(world.store, service, tracker, 2.0 + SAMPLE_AGE_MAX_S) == []
+    tracker.set_autoscaled_services({service: METRICS[1:]}, 2.0)
+    assert describe_metric_failures(world.store, service, tracker, 2.0) == []
 
 
 def test_exited_task_has_no_usage() -> None:

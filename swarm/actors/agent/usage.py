@@ -20,14 +20,16 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.http.client import HttpClientError, fetch, read_body
-from swarm.model.ids import TaskId
+from swarm.model.ids import ServiceId, TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import ContainerSpec, MetricKind, RuntimeSpec, ScaleMetric
 from swarm.model.specs.autoscale import LOOPBACK_HOSTS
 from swarm.model.states import NetworkMode, TaskState
-from swarm.model.usage import TaskUsage
+from swarm.model.usage import MetricFailure, TaskUsage
 from swarm.plan.autoscale import MEASUREMENT_PERIOD_S
+from swarm.plan.usage import shorten_metric_error
 from swarm.runtime import SwarmError
+from swarm.runtime.errors import flatten_errors
 from swarm.wire.messages.usage import ReportUsage, UsageSamplingTarget
 
 log = logging.getLogger("swarm.agent")
@@ -75,15 +77,22 @@ class UsageCollector:
         while True:
             self._changed = trio.Event()
             session = self.session
-            if self._wanted and session is not None and (usages := await self._measure_tasks()):
-                try:
-                    await session.dispatcher.ask(ReportUsage(session.session_id, usages), timeout_s=REPORT_TIMEOUT_S)
-                except SwarmError as error:
-                    log.debug("could not report task usage: %s", error.text)
+            if self._wanted and session is not None:
+                await self._report_usage(session)
             with trio.move_on_after(MEASUREMENT_PERIOD_S if self._wanted else float("inf")):
                 await self._changed.wait()
 
-    async def _measure_tasks(self) -> tuple[TaskUsage, ...]:
+    async def _report_usage(self, session: SessionUp) -> None:
+        usages, failures = await self._measure_tasks()
+        if usages or failures:
+            try:
+                await session.dispatcher.ask(
+                    ReportUsage(session.session_id, usages, failures), timeout_s=REPORT_TIMEOUT_S
+                )
+            except SwarmError as error:
+                log.debug("could not report task usage: %s", error.text)
+
+    async def _measure_tasks(self) -> tuple[tuple[TaskUsage, ...], tuple[MetricFailure, ...]]:
         metrics = {target.service_id: target.metrics for target in self._wanted}
         tasks = [
             task
@@ -92,13 +101,21 @@ class UsageCollector:
         ]
         answers: dict[TaskId, list[float | None]] = {}
         measurements: dict[TaskId, TaskResourceUsage] = {}
+        failures: dict[tuple[ServiceId, int], MetricFailure] = {}
 
         async def measure(executor: GuardedExecutor, workloads: list[Workload]) -> None:
             measurements.update(await _measure_consumption(executor, workloads))
 
         async def collect_metric(task: MeasuredTask, index: int, metric: ScaleMetric) -> None:
             # Each sample goes to its metric's index. A missing sample stays None.
-            answers[task.workload.task_id][index] = await self._sample_metric(task, metric)
+            workload, sample = task.workload, await self._sample_metric(task, metric)
+            if isinstance(sample, str):
+                # One example for each metric of a service is enough, and keeps the report small.
+                failures[workload.service_id, index] = MetricFailure(
+                    workload.task_id, index, shorten_metric_error(sample)
+                )
+            else:
+                answers[workload.task_id][index] = sample
 
         async with trio.open_nursery() as nursery:
             for kind, executor in self._executors.items():
@@ -112,7 +129,7 @@ class UsageCollector:
                     if metric.source:
                         nursery.start_soon(collect_metric, task, index, metric)
         cores = self._compute_cores(measurements)
-        return tuple(
+        usages = tuple(
             [
                 TaskUsage(
                     id,
@@ -124,6 +141,7 @@ class UsageCollector:
                 if id in measurements or any(value is not None for value in answers[id])
             ]
         )
+        return usages, tuple(failures.values())
 
     def _compute_cores(self, measurements: Mapping[TaskId, TaskResourceUsage]) -> dict[TaskId, float]:
         """Return the average number of CPU cores that each task has used since its previous measurement."""
@@ -140,8 +158,8 @@ class UsageCollector:
         self._previous = now
         return {id: cores for id, (_, cores) in now.items()}
 
-    async def _sample_metric(self, task: MeasuredTask, metric: ScaleMetric) -> float | None:
-        """Return the task's current value for a metric, or None if it cannot be obtained."""
+    async def _sample_metric(self, task: MeasuredTask, metric: ScaleMetric) -> float | str:
+        """Return the task's current value for a metric, or an error message if it cannot be obtained."""
         try:
             with trio.fail_after(SAMPLE_TIMEOUT_S):
                 if metric.measure is MetricKind.URL:
@@ -152,16 +170,13 @@ class UsageCollector:
                 else:
                     text = await self._run_metric_command(task.workload, metric.source)
             return parse_metric_value(text)
-        except (
-            ExecutorError,
-            HttpClientError,
-            OSError,
-            ValueError,
-            trio.TooSlowError,
-            trio.BrokenResourceError,
-        ) as error:
-            log.debug("task %s returned no value for the metric %s: %s", task.workload.task_id, metric.source, error)
-            return None
+        except trio.TooSlowError:
+            return f"no response within {SAMPLE_TIMEOUT_S:g} s"
+        except (OSError, trio.BrokenResourceError) as error:
+            # Trio reports "all attempts to connect failed" and keeps the reason, such as a refusal, as the cause.
+            return f"the connection failed: {next(iter(flatten_errors(error.__cause__ or error)))}"
+        except (ExecutorError, HttpClientError, ValueError) as error:
+            return str(error)
 
     async def _run_metric_command(self, workload: Workload, command: str) -> str:
         executor = self._executors[workload.spec.task.runtime_kind]
@@ -188,9 +203,12 @@ def parse_metric_value(text: str) -> float:
     """Parse the last word of a command's output or an HTTP response as a non-negative number. Raise `ValueError` if the
     word is not such a number.
     """
-    value = float(text.split()[-1]) if text.split() else float("nan")
+    try:
+        value = float(text.split()[-1])
+    except (IndexError, ValueError):
+        value = float("nan")
     if not isfinite(value) or value < 0:
-        raise ValueError(f"the metric output {text[:80]!r} does not end with a number")
+        raise ValueError(f"the metric output {text.strip()[:80]!r} does not end with a non-negative number")
     return value
 
 

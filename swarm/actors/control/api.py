@@ -267,7 +267,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
             explanation = explain_service_tasks(
                 view, service, self._clock.now(), self._manager.aside.describe_reason(service.id)
             )
-            return add_scaling_notes(explanation, view, service, self._manager.usages)
+            return add_scaling_notes(explanation, view, service, self._manager.usages, self._clock.monotonic())
 
         self._serve_read(turn, False, build_reply)
 

@@ -209,6 +209,10 @@ class Dispatcher(Actor):
         reported = [(usage, self._view.task(usage.task_id)) for usage in request.usages]
         usages = [usage for usage, task in reported if task is not None and task.node_id == session.node_id]
         self._usages.record_usage(usages, self._clock.monotonic())
+        for failure in request.failures:
+            task = self._view.task(failure.task_id)
+            if task is not None and task.node_id == session.node_id:
+                self._usages.record_failure(task.service_id, failure, self._clock.monotonic())
 
     @handles(ConfirmNetworks)
     def confirm_networks(self, request: ConfirmNetworks, turn: Turn[None]) -> None:

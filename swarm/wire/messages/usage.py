@@ -10,7 +10,7 @@ from attrs import frozen
 
 from swarm.model.ids import ServiceId
 from swarm.model.specs import ScaleMetric
-from swarm.model.usage import TaskUsage
+from swarm.model.usage import MetricFailure, TaskUsage
 from swarm.runtime.message import Request
 from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 
@@ -33,6 +33,7 @@ class ReportUsage(Request[None]):
 
     session_id: str
     usages: tuple[TaskUsage, ...]
+    failures: tuple[MetricFailure, ...] = ()
 
 
 @wire_message("dispatcher.renew_lease", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)

@@ -22,8 +22,8 @@ from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
 from swarm.wire.messages.usage import ReportUsage, UsageSamplingTarget
 
 
-async def collect_url_metrics(*urls: str) -> tuple[float | None, ...]:
-    """Return the values that a node reports for these URLs of one task."""
+async def collect_url_metrics(*urls: str) -> ReportUsage:
+    """Return the report that a node sends for these URLs of one task."""
     workload = Workload(
         TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "h",
         ServiceSpec("web", TaskSpec(ProcessSpec(("true",)))),
@@ -41,8 +41,7 @@ async def collect_url_metrics(*urls: str) -> tuple[float | None, ...]:
         with trio.fail_after(60):
             await told.wait()
         nursery.cancel_scope.cancel()
-    (usage,) = dispatcher.sent[0].usages
-    return cast("tuple[float | None, ...]", usage.answers)
+    return cast(ReportUsage, dispatcher.sent[0])
 
 
 async def serve_metric_page(request: HttpRequest) -> HandlerResult:
@@ -59,8 +58,18 @@ async def test_invalid_metric_url_does_not_affect_the_other_metrics() -> None:
         found = await collect_url_metrics(
             f"{place}/load avg?of=tür", f"{place}/words", f"{place}/a%2Fb", f"{place}/\x7f", "http://[::1"
         )
-        assert found == (3.0, None, 7.0, None, None)
+        assert [usage.answers for usage in found.usages] == [(3.0, None, 7.0, None, None)]
+        errors = {failure.metric_index: failure.error for failure in found.failures}
+        assert errors.keys() == {1, 3, 4}
+        assert errors[1] == "the metric output 'nothing to do' does not end with a non-negative number"
         nursery.cancel_scope.cancel()
+
+
+async def test_refused_connection_is_reported_although_the_task_has_no_value() -> None:
+    with trio.socket.socket() as unused:
+        await unused.bind(("127.0.0.1", 0))
+        (failure,) = (await collect_url_metrics(f"http://127.0.0.1:{unused.getsockname()[1]}/")).failures
+    assert "refused" in failure.error
 
 
 def test_container_without_an_address_does_not_fall_back_to_the_node() -> None:

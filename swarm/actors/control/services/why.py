@@ -29,7 +29,7 @@ from swarm.plan.scheduler.explain import (
     explain_spec_placement,
 )
 from swarm.plan.services.restart import describe_restart_delay
-from swarm.plan.usage import UsageTracker
+from swarm.plan.usage import UsageTracker, describe_metric_failures
 from swarm.plan.volumes.explain import find_volume_loss
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
@@ -158,10 +158,10 @@ def _group_nodes_by_obstacle(evaluations: Iterable[NodeEvaluation]) -> tuple[str
 
 
 def add_scaling_notes(
-    explanation: ServiceExplanation, view: StoreView, service: Service, usages: UsageTracker
+    explanation: ServiceExplanation, view: StoreView, service: Service, usages: UsageTracker, now: float
 ) -> ServiceExplanation:
     """Add the latest autoscaling decisions and the autoscaler's current assessment to a service explanation, and return
-    the result.
+    the result. `now` is the time on the tracker's monotonic clock.
     """
     rules = service.spec.autoscale
     steps = list_scale_steps(view, service.id)[:SCALING_DECISIONS_SHOWN_MAX]
@@ -169,4 +169,5 @@ def add_scaling_notes(
         return evolve(explanation, scaled=steps)
     latest_decision = usages.verdicts.get(service.id, "no metrics have been collected yet")
     note = f"the service autoscales between {rules.replicas_min} and {rules.replicas_max} replicas: {latest_decision}"
-    return evolve(explanation, notes=(*explanation.notes, note), scaled=steps)
+    failures = describe_metric_failures(view, service.id, usages, now)
+    return evolve(explanation, notes=(*explanation.notes, note, *failures), scaled=steps)
