@@ -90,8 +90,9 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
     )
     if restored.forgotten:
         output.note(
-            f"the former managers are removed and will be refused: {', '.join(restored.forgotten)}. Do not start "
-            "them again; their machines can rejoin with a token after running `swarm leave --force`"
+            f"the restored state does not include the former managers: {', '.join(restored.forgotten)}. If this is "
+            "only a rehearsal, leave them running: nothing has changed for them. Before you use the restored cluster "
+            "in their place, stop them for good; their machines can rejoin with a token after `swarm leave --force`"
         )
     output.note(
         "any node removals and join token rotations made after the backup have been undone: check "

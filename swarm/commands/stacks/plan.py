@@ -306,7 +306,7 @@ def _plan_replication_steps(stack: Stack, inventory: ClusterInventory, *, ends_f
 
 
 def _describe_policy_change(old_policy: ReplicationPolicy, new_policy: ReplicationPolicy) -> str:
-    parts = [f"{new_policy.count} copies"]
+    parts = [f"{new_policy.count} {'copy' if new_policy.count == 1 else 'copies'}"]
     if new_policy.every_s != old_policy.every_s:
         parts.append(f"every {new_policy.every_s:g} s")
     if new_policy.on_loss is not old_policy.on_loss:

@@ -238,7 +238,7 @@ def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId
     while _find_move_target(view.volume) == target and view.volume.move_failure in (None, earlier_failure):
         step = view.move or f"to {node}: {_describe_primary_switch(view.volume)}"
         if step != last_step and not context.quiet:
-            output.note(f"{name} moves {step}")
+            output.note(f"{name} is moving {step}")
             last_step = step
         if wait.get_remaining_s() == 0:
             exit_with_error(f"{name} is still moving {step}", ExitCode.NOT_CONVERGED, hint)

@@ -103,7 +103,7 @@ def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[t
     is_being_added = copies.round is not None and copies.round.target not in holders
     if copies.kept and len(holders) < health.rule.count and not is_being_added:
         yield (
-            f"has {len(holders)} of {health.rule.count} copies on nodes that are up",
+            f"has {len(holders)} of {health.rule.count} {'copy' if health.rule.count == 1 else 'copies'} on nodes that are up",
             [replica.node_id for replica in copies.kept],
         )
     for copy in health.available:

@@ -13,7 +13,7 @@ from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Revision, Volume, VolumePrimary
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import ReplicatedJob
-from swarm.model.states import Availability, NodeState
+from swarm.model.states import Availability, NodeState, VolumeMovePhase
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
@@ -41,6 +41,13 @@ from swarm.plan.volumes.targets import MoveTargets
 UNKNOWN_VOLUME_ID = "-"
 """The value of `Volume.removed_id` for a volume that had no generation when it was removed."""
 
+_MOVE_PHASE_TEXTS = {
+    VolumeMovePhase.COPYING: "copying",
+    VolumeMovePhase.COPIED: "copied, waiting to stop the tasks that use it",
+    VolumeMovePhase.STOPPING: "stopping the tasks that use it",
+    VolumeMovePhase.LAST: "copying the last changes",
+}
+
 
 def list_volume_views(view: StoreView) -> tuple[VolumeView, ...]:
     of_drivers = [build_csi_volume_view(view, volume) for volume in view.volumes.of_drivers.all()]
@@ -63,7 +70,7 @@ def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
     primary_nodes = [_format_primary_node(view, primary) for primary in volume.homes]
     services, move = find_potential_consumers(view, _find_consumer_revisions(view, volume.name)), ""
     if volume.move is not None:
-        step = volume.move.step.value if not volume.move.error else f"{volume.move.step.value}, {volume.move.error}"
+        step = ", ".join(filter(None, (_MOVE_PHASE_TEXTS[volume.move.step], volume.move.error)))
         move = f"to {format_node_name(view, volume.move.target)}: {step}"
     problem = find_volume_problem(view, volume) or find_departed_node_problem(view, volume) or VolumeProblem("")
     return VolumeView(

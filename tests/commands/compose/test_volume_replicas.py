@@ -73,8 +73,8 @@ def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> 
     [
         ("max_age: 2h", []),
         ("", []),
-        ("max_age: 1m", ["1 copies, max age 60 s"]),
-        ("max_age: 0", ["1 copies, default max age"]),
+        ("max_age: 1m", ["1 copy, max age 60 s"]),
+        ("max_age: 0", ["1 copy, default max age"]),
     ],
 )
 def test_the_plan_shows_a_changed_max_age(key: str, changes: list[str]) -> None:
