@@ -34,6 +34,7 @@ from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
 from swarm.actors.raft.messages import GetRaftStatus, Leadership, RaftStatusView, TransferLeadership, WatchLeadership
 from swarm.actors.raft.start import MemberStartOptions
+from swarm.actors.raft.waiting import NO_QUORUM_TEXT
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
 from swarm.ca.identity import PeerRole
@@ -352,7 +353,7 @@ async def _connect_to_leader(node: NodeContext, handle: ManagerHandle) -> Link:
     leadership = handle.leadership
     if leadership is None or not leadership.leader_address:
         raise NoLeader(
-            "no leader is known here: too few managers can reach each other, or an election is in progress",
+            f"no leader is known here: {NO_QUORUM_TEXT}, or an election is in progress",
             {"hint": NO_LEADER_HINT},
         )
     if leadership.leader_node == node.node_id:

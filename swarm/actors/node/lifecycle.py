@@ -23,6 +23,7 @@ from swarm.actors.node.host_resources import HostResources, open_host_resources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.role_states import RoleStateMachine
+from swarm.actors.raft.waiting import NO_QUORUM_TEXT
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
 from swarm.runtime.scope import open_scope
@@ -36,6 +37,10 @@ log = logging.getLogger(__name__)
 STATUS_POLL_INTERVAL_S = 1.0
 """Seconds between checks of what a starting node is waiting for. Polling is needed because not every change triggers a
 notification.
+"""
+NO_LEADER_GRACE_S = 10.0
+"""Seconds for which a starting node waits for a leader before it suggests that the quorum is lost. Every manager starts
+without knowing a leader, and an election takes a few seconds.
 """
 SLOW_START_WARNING_AFTER_S = 30.0
 """Seconds after which the caller is warned that startup may take a long time, because other managers are down or the
@@ -164,6 +169,7 @@ async def _exit_on_stop(stop: trio.Event, lifecycle: LifecycleState) -> None:
 
 async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallbacks, is_new_cluster: bool) -> None:
     last_state, late_at = "", trio.current_time() + SLOW_START_WARNING_AFTER_S
+    grace_until = trio.current_time() + NO_LEADER_GRACE_S
     while True:
         changed = node_actor.news
         status = await node_actor.read_status()
@@ -173,8 +179,10 @@ async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallba
         if trio.current_time() >= late_at:
             callbacks.late(status.state)
             late_at = math.inf
-        if status.state != last_state:
-            last_state = status.state
+        is_premature = NO_QUORUM_TEXT in status.state and trio.current_time() < grace_until
+        state = "waiting for a leader" if is_premature else status.state
+        if state != last_state:
+            last_state = state
             callbacks.waiting(last_state)
         with trio.move_on_after(STATUS_POLL_INTERVAL_S):
             await changed.wait()

@@ -28,6 +28,7 @@ from swarm.actors.manager.handle import ManagerHandle
 from swarm.actors.node.leaving import LeaveOperation
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
+from swarm.actors.raft.waiting import NO_QUORUM_TEXT
 from swarm.actors.tunnel.messages import TunnelKeySettings
 from swarm.ca.certificates import hash_issuer_key, parse_peer
 from swarm.ca.credentials import Credentials
@@ -47,7 +48,7 @@ from swarm.wire.websocket.transport import ROOT_REPLACED_MESSAGE
 log = logging.getLogger(__name__)
 
 STATUS_TIMEOUT_S = 5.0
-NO_LEADER_MESSAGE = "waiting for a leader: too few managers can be reached, or an election is under way"
+NO_LEADER_MESSAGE = f"waiting for a leader: {NO_QUORUM_TEXT}, or an election is under way"
 PEER_ROLES = {Role.WORKER: PeerRole.WORKER, Role.MANAGER: PeerRole.MANAGER}
 
 

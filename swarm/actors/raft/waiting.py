@@ -26,6 +26,9 @@ from swarm.raft.messages import Entry, Index, Term
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Later
 
+NO_QUORUM_TEXT = "too few managers can reach each other"
+"""The phrase in every message about a missing leader. A starting node recognizes these messages by it."""
+
 
 @define
 class PendingProposals:
@@ -152,7 +155,7 @@ def make_no_leader_error() -> SwarmError:
     """Return the error for a request that timed out waiting for a leader."""
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        "no leader is known: too few managers can reach each other; `swarm status` on each manager shows which ones are missing",
+        f"no leader is known: {NO_QUORUM_TEXT}; `swarm status` on each manager shows which ones are missing",
     )
 
 
