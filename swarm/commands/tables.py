@@ -28,7 +28,7 @@ from swarm.plan.nodes.offers import iter_missing_features
 from swarm.wire.messages.control import NodeView, ServiceView
 
 SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
-NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
+NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS", "VERSION")
 """The column headers of the node table. There is no availability column, because most nodes are active. The STATUS
 column shows the availability of any node that is not active.
 """
@@ -129,7 +129,16 @@ def format_node_row(view: NodeView, local_node_id: str) -> tuple[str, ...]:
         format_manager_status(view),
         str(view.tasks),
         ", ".join(node.description.executors),
+        format_node_version(node),
     )
+
+
+def format_node_version(node: Node) -> str:
+    """Return the version of swarm that a node runs. Earlier releases report only their protocol version."""
+    description = node.description
+    if not description.hostname:  # The node has never registered.
+        return ""
+    return description.swarm_version or f"protocol {description.version}"
 
 
 def format_node_status(node: Node) -> str:

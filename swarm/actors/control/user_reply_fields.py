@@ -406,7 +406,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.NodeSpec: _build_field_rules("labels desired_role membership availability refuses stops_stuck"),
     specs.NodeDescription: _build_field_rules(
         "hostname platform resources executors engine_version engine_labels plugins certificate_issuer version silent "
-        "tunnel_keys refused_ports lacks images images_port refuses devices drivers guests"
+        "tunnel_keys refused_ports lacks images images_port refuses devices drivers guests swarm_version"
     ),
     specs.TunnelKey: _build_field_rules("generation public"),
     specs.HostedImage: _build_field_rules("digest name size_bytes"),

@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from attrs import define, field, frozen
 
+import swarm
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.finder import ManagerPool
@@ -246,6 +247,7 @@ def _build_base_description(node: NodeContext, underlay: Underlay, data_plane: D
         resources=Resources(generic=generic),
         certificate_issuer=issuer,
         version=VERSION,
+        swarm_version=swarm.__version__,
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,

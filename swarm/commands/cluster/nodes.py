@@ -19,7 +19,13 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.listing import Listing
 from swarm.commands.services.tasks import print_tasks
-from swarm.commands.tables import NODES_HEADER, format_manager_status, format_node_notes, format_node_row
+from swarm.commands.tables import (
+    NODES_HEADER,
+    format_manager_status,
+    format_node_notes,
+    format_node_row,
+    format_node_version,
+)
 from swarm.model.host_privileges import parse_refused_privileges
 from swarm.model.objects import Node
 from swarm.model.placement.constraints import find_label_problem
@@ -116,6 +122,7 @@ def _build_fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
         "Cannot run tasks with",
         "; ".join(f"{features}: {reason}" for features, reason in iter_missing_features(description)),
     )
+    yield "Version", format_node_version(node)
     yield "Engine", description.engine_version
     yield "Engine labels", ", ".join(listing.format_labels(description.engine_labels))
 

@@ -21,6 +21,8 @@ or stdout was already closed at startup.
 """
 DEFAULT_TERMINAL_WIDTH = 80
 """The number of columns assumed for a terminal that does not report its width."""
+VERSION_COLUMN_HEADER = "VERSION"
+"""The header of a column that is dropped to make room for the RUNS column, provided that all its cells are equal."""
 RUNS_COLUMN_HEADER = "RUNS"
 """The header of the table column that shows images and commands. This column is truncated first when a table is too wide."""
 RUNS_COLUMN_WIDTH_MIN = 12
@@ -116,11 +118,11 @@ def _compute_column_widths(table: Sequence[Sequence[str]]) -> list[int]:
 def fit_table(table: list[tuple[str, ...]], width_max: int) -> list[tuple[str, ...]]:
     """Shrink a table to fit in `width_max` terminal columns. The first row of `table` is the header.
 
-    Empty columns are dropped first, then the RUNS column is truncated, and finally error messages are shortened in the
-    middle.
+    Empty columns are dropped first, along with a node version that is the same in every row. Then the RUNS column is
+    truncated, and finally error messages are shortened in the middle.
     """
     if _compute_table_width(table) > width_max and len(table) > 1:
-        filled = [any(column[1:]) for column in zip(*table, strict=True)]
+        filled = [_is_column_informative(column, table[0]) for column in zip(*table, strict=True)]
         table = [tuple(cell for cell, keep in zip(row, filled, strict=True) if keep) for row in table]
     for header, length_min, shorten in (
         (RUNS_COLUMN_HEADER, RUNS_COLUMN_WIDTH_MIN, _truncate_end),
@@ -132,6 +134,13 @@ def fit_table(table: list[tuple[str, ...]], width_max: int) -> list[tuple[str, .
             length = max(_compute_column_widths(table)[column] - excess, length_min)
             table = [(*row[:column], shorten(row[column], length), *row[column + 1 :]) for row in table]
     return table
+
+
+def _is_column_informative(column: Sequence[str], headers: Sequence[str]) -> bool:
+    header, *cells = column
+    if header == VERSION_COLUMN_HEADER and RUNS_COLUMN_HEADER in headers:
+        return len(set(cells)) > 1
+    return any(cells)
 
 
 def _compute_table_width(table: Sequence[Sequence[str]]) -> int:

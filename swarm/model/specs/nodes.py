@@ -113,6 +113,10 @@ class NodeDescription:
     """The node's CSI plugins, sorted by name."""
     guests: tuple[StandaloneContainer, ...] = ()
     """The standalone containers on cluster networks, sorted by network and ID."""
+    swarm_version: str = ""
+    """The version of swarm that the node runs, such as `0.1.0`. It is empty if the node, or the leader that it
+    registered with, has a protocol version below 9. It is only displayed, so older managers may safely drop it.
+    """
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

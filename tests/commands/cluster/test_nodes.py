@@ -13,6 +13,7 @@ from swarm.commands.cluster import nodes
 from swarm.commands.cluster.nodes import list_nodes
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.common.streams import fit_table
 from swarm.commands.tables import (
     NODES_HEADER,
     format_manager_status,
@@ -58,10 +59,25 @@ def test_two_executors_and_a_drained_node_fit_80_columns() -> None:
     follower = evolve(MANAGER, id=NodeId("m"))
     views = [NodeView(MANAGER, leader=True, tasks=12), NodeView(follower, reachable=True), NodeView(DRAINED)]
     table = [NODES_HEADER, *(format_node_row(view, MANAGER.id) for view in views)]
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    widths = [max(map(len, column)) for column in zip(*fit_table(table, 80), strict=True)]
     assert sum(widths) + 2 * (len(widths) - 1) <= 80
-    assert table[1] == ("0123456789ab *", "ip-10-0-12-7", "Ready", "Leader", "12", "docker, process")
+    assert table[1][:6] == ("0123456789ab *", "ip-10-0-12-7", "Ready", "Leader", "12", "docker, process")
     assert table[3][2:4] == ("Ready, drain", "")
+    assert fit_table(table, 80)[1] == table[1][:6], "only the version is dropped, because all nodes have the same"
+    assert fit_table([*table, (*table[1][:6], "9.9")], 80)[0] == NODES_HEADER
+
+
+@pytest.mark.parametrize(
+    ("description", "cell"),
+    [
+        (NodeDescription("a", version=9, swarm_version="0.2.0"), "0.2.0"),
+        (NodeDescription("a", version=8), "protocol 8"),
+        (NodeDescription(), ""),
+    ],
+)
+def test_version_is_the_last_column(description: NodeDescription, cell: str) -> None:
+    assert NODES_HEADER[-1] == "VERSION"
+    assert format_node_row(NodeView(evolve(MANAGER, description=description)), "")[-1] == cell
 
 
 def test_duplicate_hostnames_are_reported_with_a_rename_hint(capsys: pytest.CaptureFixture[str]) -> None:
