@@ -60,7 +60,9 @@ class User:
     name: str
     access: UserRole = UserRole.VIEWER
     stacks: tuple[str, ...] = ()
-    """The stacks that a deployer may change. `shop` covers every object whose name is `shop` or begins with `shop_`."""
+    """The stacks that a deployer may change. `shop` covers the name `shop` and the names that begin with `shop_`, unless
+    another user's stack claims them. See `plan/ownership.py`.
+    """
     has_power: bool = False
     """Whether a deployer has host privileges, and so may use plain processes, bind mounts, privileged containers and
     the like.
@@ -82,6 +84,13 @@ class User:
             [name for name, most in ((CPU, quota.nano_cpus), (MEMORY, quota.memory_bytes)) if most is not None]
         )
 
+    def find_foreign_claimant(self, name: str, *, is_stack: bool = False) -> str:
+        """Return the stack of another user that claims a name, or an empty string if there is none.
+
+        The stored record knows no stacks. Permission checks use the result of `resolve_user`, which overrides this method.
+        """
+        return ""
+
 
 def find_user_name_problem(name: str) -> str:
     """Return the reason why `name` is not a valid user name, or an empty string if it is valid."""
@@ -96,7 +105,19 @@ def owns_name(user: User, name: str) -> bool:
     """Return True if a service, secret, config or network with this name is in one of the user's stacks. Admins own all
     names.
     """
-    return user.access is UserRole.ADMIN or any(is_in_stack(name, stack) for stack in user.stacks)
+    return user.access is UserRole.ADMIN or (is_granted(user, name) and not user.find_foreign_claimant(name))
+
+
+def owns_stack(user: User, stack: str) -> bool:
+    """Return True if the user may create, deploy or remove this stack."""
+    return user.access is UserRole.ADMIN or (
+        is_granted(user, stack) and not user.find_foreign_claimant(stack, is_stack=True)
+    )
+
+
+def is_granted(user: User, name: str) -> bool:
+    """Return True if one of the user's grants covers the name, regardless of which stack claims it."""
+    return any(is_in_stack(name, stack) for stack in user.stacks)
 
 
 def is_in_stack(name: str, stack: str) -> bool:

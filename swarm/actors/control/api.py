@@ -38,6 +38,7 @@ from swarm.model.objects import ExecRecord, Network, Revision, Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole
+from swarm.plan.ownership import resolve_user
 from swarm.plan.progress.counts import is_failing_repeatedly
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.requests import networks as network_requests
@@ -98,7 +99,7 @@ def find_user(view: StoreView, author: str) -> User:
     if not author.startswith(USER_PREFIX):
         return User(author, UserRole.ADMIN)
     name, users = author.removeprefix(USER_PREFIX), view.cluster.people if view.cluster is not None else ()
-    return next((user for user in users if user.name == name), User(name))
+    return resolve_user(view, next((user for user in users if user.name == name), User(name)))
 
 
 def prepare_requested_spec(

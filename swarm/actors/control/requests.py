@@ -20,6 +20,7 @@ from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.authorization import authorize_changes
+from swarm.plan.requests.stack_registration import register_new_stacks
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error, set_change_authors
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, unwrap_swarm_errors
@@ -123,7 +124,7 @@ class OperatorApiActor(Actor):
             view = await self._read_latest_view()
             group, decided = await decide(view)
             if author is not None:
-                group = authorize_changes(view, group, author)
+                group = register_new_stacks(view, authorize_changes(view, group, author), author, self._clock.now())
             check_manager_versions(view, group)
             if author is not None:
                 group = set_change_authors(view, group, author, self._clock.now())

@@ -45,6 +45,7 @@ from swarm.plan.access.requirements import (
     list_running_specs,
 )
 from swarm.plan.access.revisions import find_root_access
+from swarm.plan.ownership import resolve_user
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -330,7 +331,7 @@ def authenticate_peer(view: StoreView, peer: Peer) -> User:
     user = next((user for user in users if user.name == peer.node_id), None)
     if user is None or (peer.valid_from and peer.valid_from < user.since):
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
-    return user
+    return resolve_user(view, user)
 
 
 class PermissionGate:

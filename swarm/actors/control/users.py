@@ -33,6 +33,7 @@ from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, User, UserRole, find_user_name_problem, is_in_stack
+from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.user_logins import needs_invitation
@@ -238,8 +239,8 @@ def _apply_quota(user: User, quota: Quota | None) -> User:
 
 
 def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) -> Iterator[str]:
-    """Yield a warning for each of the user's requested stacks that overlaps another stack. Stack ownership is matched
-    by name prefix, so the owner of `shop` also owns everything in `shop_blog`.
+    """Yield a warning for each of the user's requested stacks that overlaps another stack. A grant of `shop` also
+    covers the stack `shop_blog`, unless that stack has a recorded creator.
     """
     others = [
         (stack, f" of {other_user.name}")
@@ -252,6 +253,9 @@ def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) 
     for stack in stacks:
         for other, owner in others:
             if other.casefold() in map(str.casefold, user.stacks):
+                continue
+            longer = max(stack, other, key=len)
+            if any(found.created_by for found in view.stacks.list_ignoring_case(longer)):
                 continue
             if is_in_stack(other, stack):
                 yield f"stack {stack} includes stack {other}{owner}, so {user.name} may also change stack {other}"
@@ -312,7 +316,8 @@ def build_user_view(user: User, now: Instant) -> UserView:
 
 def describe_user(view: StoreView, user: User, now: Instant) -> UserView:
     """Return the public view of a user, including quota usage."""
-    return evolve(build_user_view(user, now), usage=None if user.quota is None else compute_user_usage(view, user))
+    usage = None if user.quota is None else compute_user_usage(view, resolve_user(view, user))
+    return evolve(build_user_view(user, now), usage=usage)
 
 
 def _build_user_transaction(cluster: Cluster, user: User) -> Transaction:

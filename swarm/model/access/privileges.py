@@ -66,6 +66,8 @@ class Requirement:
     purpose, because it may be truncated.
     """
     is_writable: bool = False
+    is_stack: bool = False
+    """Whether `name` is the name of a stack. A service can have the same name and belong to another stack."""
 
     @property
     def is_root_equivalent(self) -> bool:

@@ -77,7 +77,7 @@ def _check_labels(owner: object, labels: Mapping[str, str], context: AccessConte
     and `stack rm` remove.
     """
     if stack := labels.get(STACK_LABEL):
-        yield require_ownership(f"the label {STACK_LABEL}", "stack", stack)
+        yield evolve(require_ownership(f"the label {STACK_LABEL}", "stack", stack), is_stack=True)
 
 
 def _check_secret_or_config(reference: FileReference, name: str, context: AccessContext) -> Iterator[Requirement]:
@@ -156,7 +156,7 @@ def _check_mount_type(mount: Mount, kind: MountType, context: AccessContext) -> 
 
 def _check_mount_source(mount: Mount, source: str, context: AccessContext) -> Iterator[Requirement]:
     """Require ownership of the volume that a mount refers to. Ownership depends only on the stack prefix of the name,
-    so placeholders after the prefix are harmless.
+    so placeholders are harmless unless they could complete the name of another stack.
     """
     if mount.type in (MountType.VOLUME, MountType.CLUSTER):
         name = parse_volume_group(source) or source

@@ -39,6 +39,10 @@ class StackTable:
         """Return the oldest stack whose name equals `name` when case is ignored, or None."""
         return next(iter(self._folded.get(name.casefold(), {}).values()), None)
 
+    def list_ignoring_case(self, name: str) -> Collection[Stack]:
+        """Return all stacks whose names equal `name` when case is ignored."""
+        return self._folded.get(name.casefold(), {}).values()
+
     def all(self) -> Collection[Stack]:
         """Return a live view of all stacks, in order of creation."""
         return self._stacks.values()

@@ -16,8 +16,9 @@ from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import User, UserRole, owns_name
+from swarm.model.users import User, UserRole, owns_name, owns_stack
 from swarm.plan.images.access import find_image_refusal
+from swarm.plan.ownership import list_owned_stacks, resolve_user
 
 
 def build_access_context(view: StoreView, user: User, service: ServiceSpec | None = None) -> AccessContext:
@@ -91,7 +92,8 @@ def drop_owned_requirements(user: User, requirements: Iterable[Requirement]) -> 
     return [
         requirement
         for requirement in requirements
-        if requirement.privilege is not None or not owns_name(user, requirement.name)
+        if requirement.privilege is not None
+        or not (owns_stack if requirement.is_stack else owns_name)(user, requirement.name)
     ]
 
 
@@ -156,7 +158,8 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """
-    for user in () if view.cluster is None else view.cluster.people:
+    for stored in () if view.cluster is None else view.cluster.people:
+        user = resolve_user(view, stored)
         if user.access is UserRole.DEPLOYER and owns_name(user, current.name):
             for requirement in find_new_requirements(view, user, earlier, current):
                 return requirement.option
@@ -168,7 +171,7 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
 def describe_image_refusal(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> str:
     """Return the reason why the user may not switch to the image of `spec`, or "" if they may."""
     may_keep = user.has_power or (old_spec is not None and has_same_image(spec, old_spec))
-    return "" if may_keep else find_image_refusal(view, spec, user.stacks)
+    return "" if may_keep else find_image_refusal(view, spec, list_owned_stacks(view, user))
 
 
 def has_same_image(spec: ServiceSpec, old_spec: ServiceSpec) -> bool:

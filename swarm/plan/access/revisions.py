@@ -15,9 +15,10 @@ from attrs import evolve
 from swarm.model.access.privileges import ROOT_EQUIVALENT_PRIVILEGES, Privilege, Requirement
 from swarm.model.access.table import MOUNT_OPTION, find_privileges
 from swarm.model.canonical_form import canonicalize_spec
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import Confinement, ContainerSpec, MetricKind, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import User, UserRole, find_owning_stack
+from swarm.model.users import User, UserRole, find_owning_stack, owns_stack
 from swarm.plan.access.requirements import (
     drop_permitted_requirements,
     find_new_requirements,
@@ -25,6 +26,7 @@ from swarm.plan.access.requirements import (
     get_sidecar_target,
     has_same_image,
 )
+from swarm.plan.ownership import list_owned_stacks
 
 
 def find_refused_requirements(
@@ -86,7 +88,10 @@ def choose_confinement(
         return None  # whoever scales a service does not become the author of its tasks
     if author is not None and is_restricted:
         stack = find_owning_stack(author, spec.name)
-        others = sorted({other.casefold() for other in author.stacks} - {stack})
+        owned = set(list_owned_stacks(view, author))
+        if (label := spec.labels.get(STACK_LABEL)) and owns_stack(author, label):
+            owned.add(label.casefold())  # this revision may be the one that creates the stack
+        others = sorted(owned - {stack})
         base = Confinement(stack, tuple(others), capped=author.capped_resources)
     elif old_spec is None or (inherited := spec.confinement or old_spec.confinement) is None:
         return None

@@ -18,6 +18,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest
+from swarm.plan.ownership import is_stack_covered
 
 STACK_NAME_SEPARATORS = ("-", "_", "/")
 """The characters that can follow the name of a stack in the name of one of its images."""
@@ -51,7 +52,7 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     own_stacks = [stack.casefold() for stack in stacks]
     all_stacks = {*list_stacks(view), *own_stacks}
     owners = [find_owner_stack(name, all_stacks) for name in names]
-    if any(not owner or _is_within_stacks(owner, own_stacks) for owner in owners):
+    if any(not owner or is_stack_covered(view, own_stacks, owner) for owner in owners):
         return ""
     reason = f"belongs to the stack {min(owners)}" if owners else "has no name to identify its stack"
     example = f"{own_stacks[0]}-app" if own_stacks else "app"
@@ -71,9 +72,10 @@ def find_owner_stack(name: str, stacks: Collection[str]) -> str:
 
 
 def list_stacks(view: StoreView) -> set[str]:
-    """Return the names of all stacks in lower case: those that have a deployer, and those that have a service."""
+    """Return the names of all stacks in lower case: those in the store, and those that have a deployer or a service."""
     users = () if view.cluster is None else view.cluster.people
     stacks = {stack.casefold() for user in users for stack in user.stacks}
+    stacks |= {stack.name.casefold() for stack in view.stacks.all()}
     for service in view.services():
         name, label = service.spec.name.casefold(), service.spec.labels.get(STACK_LABEL, "").casefold()
         # A deployer chooses the label freely, so it only counts if the service's name agrees with it.

@@ -21,6 +21,7 @@ from swarm.model.volumes.replicas import ReplicationPolicy
 from swarm.plan.access.requirements import describe_image_refusal
 from swarm.plan.access.revisions import choose_confinement, find_refused_requirements, find_root_access
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
+from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import describe_quota_excess, find_missing_limits
 from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
@@ -34,7 +35,7 @@ def find_author(view: StoreView, author: NodeId) -> User | None:
         return None
     for user in () if view.cluster is None else view.cluster.people:
         if user.name == author.removeprefix(USER_PREFIX):
-            return user
+            return resolve_user(view, user)
     raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
 
 

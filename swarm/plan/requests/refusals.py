@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from swarm.model.access.privileges import Requirement
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.text.quote import quote_input
-from swarm.model.users import User, owns_name
+from swarm.model.users import User, is_granted, owns_name, owns_stack
 
 LISTED_REFUSALS_MAX = 5
 LOGIN_REVOKED_MESSAGE = (
@@ -22,6 +22,13 @@ def require_name_ownership(user: User, name: str, action: str = "change") -> Non
     """Raise DENIED unless the name belongs to the user's stacks."""
     if not owns_name(user, name):
         refuse_requirements(user, [Requirement("NAME", quote_input(name), name=name)], action)
+
+
+def require_stack_ownership(user: User, stack: str, action: str = "change") -> None:
+    """Raise DENIED unless the user may deploy the stack."""
+    if not owns_stack(user, stack):
+        requirement = Requirement("NAME", f"stack {quote_input(stack)}", name=stack, is_stack=True)
+        refuse_requirements(user, [requirement], action)
 
 
 def refuse_requirements(user: User, unmet: Sequence[Requirement], action: str = "use", service: str = "") -> None:
@@ -50,7 +57,10 @@ def _describe_requirement(requirement: Requirement) -> str:
 
 def _suggest_remedies(user: User, requirement: Requirement, service: str) -> list[str]:
     hints = []
-    if requirement.privilege is None and user.stacks:
+    if requirement.privilege is None and is_granted(user, requirement.name):
+        claimant = user.find_foreign_claimant(requirement.name, is_stack=requirement.is_stack)
+        hints.append(f"this name belongs to stack {claimant}, which another user created")
+    elif requirement.privilege is None and user.stacks:
         hints.append(f"names must match one of your stack names or use one as a prefix, as in {user.stacks[0]}_NAME")
     if service and not requirement.is_root_equivalent and requirement.option != "--name":
         hints.append(
