@@ -523,7 +523,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
     ClusterEvent: _build_field_rules("subject action id name at by attributes born_at index number", text=filter_text),
     ClusterChanges: _build_field_rules(
-        "nodes services tasks gone begins more now failing usages", events=_filter_events
+        "nodes services tasks gone begins more now failing usages unreachable_tasks", events=_filter_events
     ),
     WhatIfResult: _build_field_rules(
         "tasks ending staying outages managers managers_left left_out failovers moves finishing"

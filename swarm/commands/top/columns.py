@@ -116,7 +116,9 @@ COLUMNS: dict[TopList, Sequence[Column]] = {
 def compute_widths(columns: Sequence[Column], names: Sequence[str], total_width: int) -> list[int]:
     """Return the width of each column so that a line fits in `total_width`. Columns that do not fit get 0 and are omitted."""
     longest = max(map(output.measure_width, names), default=0)
-    widths = [column.width or min(max(longest, 4), int(total_width * NAME_WIDTH_FRACTION)) for column in columns]
+    widths = [column.width or min(longest, int(total_width * NAME_WIDTH_FRACTION)) for column in columns]
+    # Any header may be followed by the arrow that marks the sort order.
+    widths = [max(width, len(column.header) + 1) for column, width in zip(columns, widths, strict=True)]
     widths[-1] = 0
     widths[-1] = total_width - sum(widths) - COLUMN_GAP * (len(widths) - 1)
     for index, width in enumerate(widths):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Any, TypeAlias
 
-from attrs import fields, frozen
+from attrs import evolve, fields, frozen
 
 from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import format_cpu, format_published_ports
@@ -170,7 +170,8 @@ def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: boo
         return Tone.BAD, "keeps failing"
     missing = view.desired - view.running - (0 if is_job else view.completed)
     if missing > 0:
-        return Tone.WAITING, f"{missing} missing"
+        # A service without any task is an outage. A job is only waiting to start.
+        return (Tone.WAITING, f"{missing} missing") if view.running or is_job else (Tone.BAD, "no running task")
     if not view.running and (view.completed or not view.desired):
         return Tone.IDLE, "completed" if view.completed else "stopped"
     return (Tone.BUSY, "working") if is_job else (Tone.GOOD, "running")
@@ -184,6 +185,15 @@ _TASK_TONES = {
     TaskState.REJECTED: Tone.BAD,
     TaskState.ORPHANED: Tone.BAD,
 }
+
+
+def build_task_rows(changes: ClusterChanges) -> list[TaskRow]:
+    """Build the rows for the tasks in a stream item. The state of a task on a down node is shown as unknown."""
+    unreachable = frozenset(changes.unreachable_tasks)
+    return [
+        evolve(row, tone=Tone.WAITING, state="unknown", note="its node is down") if row.id in unreachable else row
+        for row in map(build_task_row, changes.tasks)
+    ]
 
 
 def build_task_row(view: TaskView) -> TaskRow:
@@ -312,7 +322,7 @@ def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
     return {
         "nodes": [row_to_dict(build_node_row(view)) for view in changes.nodes],
         "services": [row_to_dict(row) for row in build_service_rows(changes)],
-        "tasks": [row_to_dict(build_task_row(view)) for view in changes.tasks],
+        "tasks": [row_to_dict(row) for row in build_task_rows(changes)],
         "events": [row_to_dict(build_event_row(event)) for event in changes.events],
         "usages": [build_usage_document(usage) for usage in changes.usages],
         "gone": changes.gone,

@@ -137,7 +137,7 @@ def test_services_that_need_attention_are_shown_at_the_top() -> None:
         service=evolve(service("web").service, update_status=UpdateStatus(UpdateState.UPDATING, total=5)),
     )
     top = screen(SOME, ClusterChanges(services=(updating,)))
-    assert render_lines(top)[1] == " api: 2 missing  web: updating 40 of 5"
+    assert render_lines(top)[1] == " api: no running task  web: updating 40 of 5"
 
 
 def test_restarted_stream_replaces_rows_without_duplicating_events() -> None:
@@ -158,3 +158,12 @@ def test_restarted_stream_replaces_rows_without_duplicating_events() -> None:
 )
 def test_key_sequences_are_decoded(data: bytes, keys: list[str]) -> None:
     assert list(parse_keys(data)) == keys
+
+
+@pytest.mark.parametrize("key", "1234")
+def test_headers_are_not_cut_by_the_sort_arrow(key: str) -> None:
+    top = screen(ClusterChanges((NODE,), (service("db"),), (task("db.1"),), begins=True))
+    top.handle_key(key)
+    for _ in range(7):
+        assert "…" not in render_lines(top)[2]
+        top.handle_key("s")

@@ -15,6 +15,7 @@ from swarm.commands.ui.rows import (
     build_node_row,
     build_service_row,
     build_task_row,
+    build_task_rows,
     group_explanations,
 )
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
@@ -44,6 +45,7 @@ def make_updating_service(state: UpdateState) -> ServiceView:
         (SERVICE, Tone.GOOD, "running"),
         (evolve(SERVICE, running=1), Tone.WAITING, "2 missing"),
         (evolve(SERVICE, running=1, completed=1), Tone.WAITING, "1 missing"),
+        (evolve(SERVICE, running=0), Tone.BAD, "no running task"),
         (evolve(SERVICE, running=0, completed=3), Tone.IDLE, "completed"),
         (evolve(SERVICE, running=0, desired=0), Tone.IDLE, "stopped"),
         (evolve(SERVICE, set_aside="a bug"), Tone.BAD, "quarantined"),
@@ -88,6 +90,11 @@ def test_task_row_state_and_tone() -> None:
     stopping = build_task_row(task(TaskState.RUNNING, TaskState.SHUTDOWN))
     assert (stopping.tone, stopping.state) == (Tone.BUSY, "stopping")
     assert build_task_row(task(TaskState.STARTING)).tone is Tone.BUSY
+
+
+def test_task_on_a_down_node_is_not_shown_as_running() -> None:
+    (row,) = build_task_rows(ClusterChanges(tasks=(task(TaskState.RUNNING),), unreachable_tasks=("t",)))
+    assert (row.tone, row.state, row.note) == (Tone.WAITING, "unknown", "its node is down")
 
 
 def test_node_row_state_and_tone() -> None:

@@ -101,9 +101,11 @@ class DirtyIds:
             return
         if before.description.hostname != after.description.hostname:
             self.tasks.update(task.id for task in view.tasks_of_node(node.id))  # task views include the hostname
-        # A node that goes down or comes back changes the task counts of its services.
+        # A node that goes down or comes back changes the task counts of its services, and whether the state of its
+        # tasks is known.
         if NodeState.DOWN in (before.status.state, after.status.state) and before.status.state != after.status.state:
             self.services.update(task.service_id for task in view.tasks_of_node(node.id))
+            self.tasks.update(task.id for task in view.tasks_of_node(node.id) if task.is_on_node)
 
 
 def build_change_items(
@@ -134,6 +136,7 @@ def build_change_items(
             begins=is_initial and not start,
             more=end < len(ids),
             failing=tuple(id for id, obj in objects if isinstance(obj, Service) and _is_failing(view, obj, now)),
+            unreachable_tasks=tuple(id for id, obj in objects if isinstance(obj, Task) and _is_unreachable(view, obj)),
             now=now,
         )
         start = max(1, end)
@@ -149,6 +152,11 @@ def _build_service_view(view: StoreView, service: Service, quarantine: Quarantin
 
 def _is_failing(view: StoreView, service: Service, now: Instant) -> bool:
     return render_or_fall_back(service.id, lambda: is_failing_repeatedly(view, service, now), lambda reason: False)
+
+
+def _is_unreachable(view: StoreView, task: Task) -> bool:
+    node = view.node(task.node_id) if task.is_on_node else None
+    return node is not None and node.status.state is NodeState.DOWN
 
 
 def _count_ids_that_fit_in_item(view: StoreView, ids: Sequence[tuple[Kind, str]]) -> int:

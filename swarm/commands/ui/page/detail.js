@@ -1,7 +1,7 @@
 // The details of one service, task or node, beside the list; on small screens in its place.
 
 import { addressOf } from "./cluster.js";
-import { age, counted, el, withCommands } from "./dom.js";
+import { age, counted, el, shortId, withCommands } from "./dom.js";
 import { read } from "./feed.js";
 import { showOutput } from "./output.js";
 import { replicas, serviceState } from "./views.js";
@@ -122,10 +122,11 @@ export class Detail {
 
   #tasks(tasks, beside) {
     const shown = tasks.slice(0, TASKS_MAX);
-    const rows = shown.map((task) => [task.id, task.name, task.state, task.tone, beside ? this.cluster.nodeName(task.node) : "", task.note]);
+    const rows = shown.map((task) => [task.id, task.name, task.state, task.tone, beside ? this.cluster.nodeName(task.node) : "", task.note, age(this.cluster.now, task.since)]);
     this.#part("tasks", counted(tasks.length, "task"), [tasks.length, rows], () => [
-      el("ul", { className: "tasks" }, ...rows.map(([id, name, text, tone, node, note]) =>
-        el("li", {}, el("a", { href: `#tasks/${id}` }, name), state({ tone }, text), el("span", { className: "dim" }, node), note ? el("p", { className: "dim" }, note) : null))),
+      el("ul", { className: "tasks timed" }, ...rows.map(([id, name, text, tone, node, note, duration]) =>
+        el("li", {}, el("a", { href: `#tasks/${id}` }, name), state({ tone }, text), el("span", { className: "dim" }, duration), el("span", { className: "dim" }, node),
+          el("span", { className: "dim" }, shortId(id)), note ? el("p", { className: "dim" }, note) : null))),
       tasks.length > TASKS_MAX ? el("p", { className: "dim" }, `and ${counted(tasks.length - TASKS_MAX, "more task")}`.replace("more tasks", "more")) : null,
     ]);
   }

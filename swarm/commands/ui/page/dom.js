@@ -22,6 +22,9 @@ export function age(now, then) {
   return `${Math.floor(seconds / 86400)} d`;
 }
 
+/** Return the prefix of an ID that the command line shows. */
+export const shortId = (id) => id.slice(0, 12);
+
 /** `1 task`, `2 tasks`. */
 export const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 

@@ -2,7 +2,7 @@
 //
 // A column's `place` is its place in the two lines that a row has on a phone; columns without one are left out there.
 
-import { age, counted } from "./dom.js";
+import { age, counted, shortId } from "./dom.js";
 
 const IMAGE_MAX = 28;
 const TONES = ["bad", "waiting", "busy", "good", "idle"];
@@ -53,6 +53,7 @@ export const VIEWS = {
       { key: "cpu", label: "CPU", text: (row, cluster) => cluster.usageOf(row).cpu, order: (row, cluster) => -cluster.usageOf(row).cpus },
       { key: "used", label: "Memory", text: (row, cluster) => cluster.usageOf(row).memory, order: (row, cluster) => -cluster.usageOf(row).memory_bytes },
       { key: "node", label: "Node", place: 3, text: (row, cluster) => cluster.nodeName(row.node) },
+      { key: "id", label: "ID", text: (row) => shortId(row.id), title: (row) => row.id },
       plain("note", "Reason"),
     ],
   },

@@ -49,7 +49,7 @@ class ReaderState:
                 self.views = {}
             self.views |= {view.node.id: view for view in item.nodes}
             self.views |= {view.service.id: view for view in item.services}
-            self.views |= {view.task.id: view for view in item.tasks}
+            self.views |= {view.task.id: (view, view.task.id in item.unreachable_tasks) for view in item.tasks}
             for id in item.gone:
                 self.views.pop(id, None)
 
@@ -115,6 +115,17 @@ def test_change_touches_only_the_affected_objects() -> None:
     _, events = world.store.apply([(Advance(tasks[0], status=TaskStatus(TaskState.RUNNING)),)], Version(10_000))
     touched.add(world.store, events)
     assert touched == DirtyIds({node}, {service}, {tasks[0]})
+
+
+def test_running_task_is_sent_again_when_its_node_goes_down() -> None:
+    world = World()
+    task = world.task(world.service(web()), 1, node_id=world.node("a"))
+    world.store.apply([(Advance(task, status=TaskStatus(TaskState.RUNNING)),)], Version(10_000))
+    for version, which, unreachable in ((10_001, 0, (task,)), (10_002, 1, ())):
+        touched = DirtyIds()
+        touched.add(world.store, world.store.apply([tuple(make_change(world, 0, which))], Version(version))[1])
+        (item,) = build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW)
+        assert (len(item.tasks), item.unreachable_tasks) == (1, unreachable)
 
 
 class Raft(Actor):
