@@ -95,7 +95,7 @@ from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.messages.images import ImageView
 from swarm.wire.messages.networks import CreateNetworkResult, NetworkDetails, NetworkNode, NetworkService, NetworkView
 from swarm.wire.messages.node import MemberView, NodeStatusView, TaskLogLine
-from swarm.wire.messages.overview import ClusterChanges
+from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 from swarm.wire.messages.roots import RootView, RotationView, UnrotatedNode
 from swarm.wire.messages.secrets import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.wire.messages.stacks import DeployResult, ReleaseProgress, ReleaseView, StackProblem, StepProgress
@@ -522,8 +522,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     TaskLogLine: _build_field_rules("task_id node_id stream at data ending", gap=filter_text),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
     ClusterEvent: _build_field_rules("subject action id name at by attributes born_at index number", text=filter_text),
+    ReleaseSummary: _build_field_rules("release by omitted_changes"),
     ClusterChanges: _build_field_rules(
-        "nodes services tasks gone begins more now failing usages unreachable_tasks", events=_filter_events
+        "nodes services tasks gone begins more now failing usages unreachable_tasks releases", events=_filter_events
     ),
     WhatIfResult: _build_field_rules(
         "tasks ending staying outages managers managers_left left_out failovers moves finishing"

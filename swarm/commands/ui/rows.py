@@ -15,6 +15,8 @@ from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
 from swarm.model.image import format_image_name
+from swarm.model.labels import STACK_LABEL
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
     PAUSED_UPDATE_STATES,
@@ -28,7 +30,7 @@ from swarm.model.usage import TaskUsage
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
-from swarm.wire.messages.overview import ClusterChanges
+from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 
 MANAGER_LAG_ENTRIES_MAX = 1_000
 """The number of log entries that a manager may lag behind before it is reported as slow."""
@@ -73,6 +75,30 @@ class ServiceRow:
     runs: str
     ports: str
     changed_at: float
+    stack: str = ""
+    """The name of the service's stack, or empty if it has none."""
+
+
+@frozen
+class ReleaseRow:
+    """The row for an entry in a stack's history."""
+
+    id: str
+    stack: str
+    number: int
+    title: str
+    """The entry's number and kind, such as `Release 7, rollback to 5`."""
+    tone: Tone
+    state: str
+    """The phase of a running release, or the result of a finished one."""
+    is_deployment: bool
+    """Whether a deploy or a rollback created the entry. The other entries only record what the leader observed."""
+    by: str
+    at: float
+    message: str
+    error: str
+    changes: tuple[str, ...]
+    omitted_changes: int
 
 
 @frozen
@@ -126,7 +152,7 @@ class EventRow:
     at: float
 
 
-DisplayRow: TypeAlias = ServiceRow | TaskRow | NodeRow | EventRow
+DisplayRow: TypeAlias = ServiceRow | ReleaseRow | TaskRow | NodeRow | EventRow
 
 
 def build_service_rows(changes: ClusterChanges) -> list[ServiceRow]:
@@ -155,6 +181,7 @@ def build_service_row(view: ServiceView, *, is_failing: bool = False) -> Service
         runs=format_workload(service.spec, COMMAND_LENGTH_MAX),
         ports=format_ports(service.spec),
         changed_at=service.updated_at or service.created_at,
+        stack=service.spec.labels.get(STACK_LABEL, ""),
     )
 
 
@@ -175,6 +202,53 @@ def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: boo
     if not view.running and (view.completed or not view.desired):
         return Tone.IDLE, "completed" if view.completed else "stopped"
     return (Tone.BUSY, "working") if is_job else (Tone.GOOD, "running")
+
+
+_RELEASE_PHASE_TEXTS = {
+    ReleasePhase.PREPARE: "preparing",
+    ReleasePhase.JOBS: "running jobs",
+    ReleasePhase.ROLLOUT: "rolling out",
+    ReleasePhase.ROLLBACK: "rolling back",
+}
+_RELEASE_RESULT_STYLES = {
+    ReleaseResult.SUCCEEDED: (Tone.GOOD, "deployed"),
+    ReleaseResult.FAILED: (Tone.BAD, "release failed"),
+    ReleaseResult.ROLLED_BACK: (Tone.WAITING, "rolled back"),
+}
+
+
+def build_release_row(summary: ReleaseSummary) -> ReleaseRow:
+    """Build the row for an entry in a stack's history."""
+    release = summary.release
+    tone, state = _classify_release(release)
+    rollback = f", rollback to {release.restores}" if release.kind is ReleaseKind.ROLLBACK else ""
+    return ReleaseRow(
+        id=release.id,
+        stack=release.stack,
+        number=release.number,
+        title=f"Release {release.number}{rollback}",
+        tone=tone,
+        state=state,
+        is_deployment=release.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK),
+        by=summary.by,
+        at=release.created_at,
+        message=release.message,
+        error=release.error,
+        changes=tuple(
+            f"{step.verb} {step.kind} {step.name}{step.text and f': {step.text}'}" for step in release.changes
+        ),
+        omitted_changes=summary.omitted_changes,
+    )
+
+
+def _classify_release(release: Release) -> tuple[Tone, str]:
+    if release.kind is ReleaseKind.OUTSIDE:
+        return Tone.IDLE, "outside change"
+    if release.kind is ReleaseKind.ADOPTED:
+        return Tone.IDLE, "adopted"
+    if release.is_running:
+        return Tone.BUSY, _RELEASE_PHASE_TEXTS[release.phase]
+    return _RELEASE_RESULT_STYLES.get(release.result, (Tone.IDLE, release.result.value))
 
 
 _TASK_TONES = {
@@ -323,6 +397,7 @@ def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
         "nodes": [row_to_dict(build_node_row(view)) for view in changes.nodes],
         "services": [row_to_dict(row) for row in build_service_rows(changes)],
         "tasks": [row_to_dict(row) for row in build_task_rows(changes)],
+        "releases": [row_to_dict(build_release_row(summary)) for summary in changes.releases],
         "events": [row_to_dict(build_event_row(event)) for event in changes.events],
         "usages": [build_usage_document(usage) for usage in changes.usages],
         "gone": changes.gone,

@@ -6,11 +6,22 @@ from attrs import frozen
 
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER
+from swarm.model.stacks import Release
 from swarm.model.usage import TaskUsage
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
+
+
+@frozen
+class ReleaseSummary:
+    """A release as live views show it: without its parts and rollback steps, and with only its first listed changes."""
+
+    release: Release
+    by: str = ""
+    """The display name of the release's author."""
+    omitted_changes: int = 0
 
 
 @frozen
@@ -21,7 +32,7 @@ class ClusterChanges:
     services: tuple[ServiceView, ...] = ()
     tasks: tuple[TaskView, ...] = ()
     gone: tuple[str, ...] = ()
-    """IDs of removed nodes, services and tasks."""
+    """IDs of removed nodes, services, tasks and releases."""
     begins: bool = False
     """Whether this item starts a full snapshot, which replaces everything sent before."""
     more: bool = False
@@ -38,9 +49,12 @@ class ClusterChanges:
     """The resource usage samples taken since the previous item."""
     unreachable_tasks: tuple[str, ...] = ()
     """The IDs of the unfinished tasks in `tasks` whose node is down, so that their last reported state may be stale."""
+    releases: tuple[ReleaseSummary, ...] = ()
 
 
 @wire_message("control.cluster.watch", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class WatchCluster(Subscribe[ClusterChanges]):
-    """Stream all nodes, services and tasks, then their changes in short batches. The stream ends when the leader changes."""
+    """Stream all nodes, services, tasks and releases, then their changes in short batches. The stream ends when the
+    leader changes.
+    """

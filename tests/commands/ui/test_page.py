@@ -17,8 +17,10 @@ from swarm.commands.ui.site import UiRequestHandler
 from swarm.executors.base import Stream
 from swarm.http.server import HttpServer
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
+from swarm.model.stacks import Release, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.wire.messages.control import (
@@ -33,7 +35,7 @@ from swarm.wire.messages.control import (
     TaskView,
 )
 from swarm.wire.messages.node import TaskLogLine
-from swarm.wire.messages.overview import ClusterChanges
+from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 from tests.commands.ui.browser import Page, open_page
 
 KEY = "c0ffee"
@@ -205,3 +207,36 @@ async def test_service_page_has_a_shareable_url() -> None:
         assert daemon.histories == 1
         await page.run("sessionStorage.clear(); location.reload()")
         await page.until(f"{IS_OPEN}?.includes('onerror')")
+
+
+def make_stack_service(stack: str, name: str) -> ServiceView:
+    spec = evolve(WEB.service.spec, name=name, labels={STACK_LABEL: stack})
+    return ServiceView(Service(ServiceId(name), spec), 1, 1)
+
+
+async def test_services_are_grouped_by_stack_with_live_releases() -> None:
+    daemon, stack = FakeUiDaemon(tasks=1), f"z/{EVIL}"
+    rows = "[...document.querySelectorAll('.space .row:not([hidden])')].sort((a, b) => a.number - b.number)"
+
+    async def wait_for_names(*names: str) -> None:
+        await page.until(f"{rows}.map((row) => row.firstChild.textContent).join() === {json.dumps(','.join(names))}")
+
+    step = ReleaseStep(StepVerb.UPDATE, "service", EVIL, EVIL)
+    release = Release(stack, 7, created_at=Instant(990.0), message=EVIL, changes=(step,), phase=ReleasePhase.JOBS)
+    async with serve_and_open_page(daemon) as page:
+        services = tuple(make_stack_service(*names) for names in (("blog", "a"), (stack, "b"), ("blog", "c")))
+        await daemon.change(ClusterChanges(services=services, releases=(ReleaseSummary(release, "@anna"),)))
+        await wait_for_names(stack, "b", "Other services", EVIL, "blog", "a", "c")
+        await page.press("ArrowDown", "Enter")
+        shown = await page.until("document.querySelector('[data-part=releases]')?.textContent")
+        assert all(text in shown for text in ("Release 7", "running jobs", "@anna", " ago", EVIL))
+
+        failed = evolve(release, result=ReleaseResult.FAILED, error=f"migration {EVIL}")
+        await daemon.change(ClusterChanges(releases=(ReleaseSummary(failed, "@anna"),)))
+        await page.until("document.querySelector('.releases .error')?.textContent.startsWith('migration <img')")
+        await page.until("document.querySelector('#attention').textContent.endsWith('release failed')")
+        await page.press("/", *"blog")
+        await wait_for_names("blog", "a", "c")
+        await page.press("Escape")
+        await daemon.change(ClusterChanges(gone=("a", "b", "c", release.id)))
+        await wait_for_names(EVIL)

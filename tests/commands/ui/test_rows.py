@@ -13,6 +13,7 @@ from swarm.commands.ui.rows import (
     Tone,
     build_changes_document,
     build_node_row,
+    build_release_row,
     build_service_row,
     build_task_row,
     build_task_rows,
@@ -22,9 +23,10 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, Ta
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import NodeDescription, NodeSpec, ProcessSpec, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult
 from swarm.model.states import Availability, NodeState, Role, TaskState, UpdateState
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
-from swarm.wire.messages.overview import ClusterChanges
+from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 
 SPEC = ServiceSpec("web", TaskSpec(ProcessSpec(("sleep", "9"))))
 SERVICE = ServiceView(Service(ServiceId("s"), SPEC), running=3, desired=3)
@@ -95,6 +97,27 @@ def test_task_row_state_and_tone() -> None:
 def test_task_on_a_down_node_is_not_shown_as_running() -> None:
     (row,) = build_task_rows(ClusterChanges(tasks=(task(TaskState.RUNNING),), unreachable_tasks=("t",)))
     assert (row.tone, row.state, row.note) == (Tone.WAITING, "unknown", "its node is down")
+
+
+@pytest.mark.parametrize(
+    ("release", "title", "tone", "state"),
+    [
+        (Release("s", 2, phase=ReleasePhase.JOBS), "Release 2", Tone.BUSY, "running jobs"),
+        (Release("s", 2, result=ReleaseResult.FAILED), "Release 2", Tone.BAD, "release failed"),
+        (Release("s", 2, result=ReleaseResult.ROLLED_BACK, restores=1), "Release 2", Tone.WAITING, "rolled back"),
+        (Release("s", 2, result=ReleaseResult.SUPERSEDED), "Release 2", Tone.IDLE, "superseded"),
+        (Release("s", 3, ReleaseKind.ROLLBACK, restores=1), "Release 3, rollback to 1", Tone.BUSY, "preparing"),
+        (
+            Release("s", 2, ReleaseKind.OUTSIDE, result=ReleaseResult.SUCCEEDED),
+            "Release 2",
+            Tone.IDLE,
+            "outside change",
+        ),
+    ],
+)
+def test_release_row_shows_phase_or_result(release: Release, title: str, tone: Tone, state: str) -> None:
+    row = build_release_row(ReleaseSummary(release))
+    assert (row.title, row.tone, row.state) == (title, tone, state)
 
 
 def test_node_row_state_and_tone() -> None:

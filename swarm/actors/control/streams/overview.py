@@ -28,7 +28,9 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
+from swarm.model.stacks import Release
 from swarm.model.states import NodeState
+from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.plan.cluster_events import EVENT_KINDS
 from swarm.plan.journal import START_POSITION, Journal
@@ -37,12 +39,18 @@ from swarm.plan.usage import ALL_SERVICES, UsageTracker
 from swarm.ports.clock import Clock
 from swarm.runtime.ref import Inlet, Ref, Sink
 from swarm.wire.messages.control import ServiceView
-from swarm.wire.messages.overview import ClusterChanges
+from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 
 STORE_WATCH_REQUEST = WatchStore(EVENT_KINDS)
 SERVICE_TASKS_PER_STREAM_ITEM_MAX = 2_000
 """The maximum combined task count of all services in one stream item. A service that exceeds this limit is sent in a
 separate item.
+"""
+RELEASE_CHANGES_SHOWN_MAX = 20
+"""The maximum number of changes sent with a release. `swarm stack history` lists all of them."""
+RELEASE_WEIGHT_IN_TASKS = 100
+"""The number of tasks that a release counts as toward `SERVICE_TASKS_PER_STREAM_ITEM_MAX`. A release holds much more
+text than other objects.
 """
 BATCH_INTERVAL_S = 0.2
 """Seconds over which changes are batched into one stream item. A shorter interval would not be noticeable."""
@@ -62,22 +70,24 @@ In the initial state, the limit applies separately to task events and to all oth
 
 @define
 class DirtyIds:
-    """The IDs of the nodes, services and tasks whose views may have changed, or that may have been deleted."""
+    """The IDs of the nodes, services, tasks and releases whose views may have changed, or that may have been deleted."""
 
     nodes: set[NodeId] = field(factory=set)
     services: set[ServiceId] = field(factory=set)
     tasks: set[TaskId] = field(factory=set)
+    releases: set[str] = field(factory=set)
 
     def __bool__(self) -> bool:
-        return bool(self.nodes or self.services or self.tasks)
+        return bool(self.nodes or self.services or self.tasks or self.releases)
 
     @staticmethod
     def from_view(view: StoreView) -> DirtyIds:
-        """Return a set that marks every node, service and task as dirty."""
+        """Return a set that marks every node, service, task and release as dirty."""
         return DirtyIds(
             {node.id for node in view.nodes()},
             {service.id for service in view.services()},
             {task.id for task in view.tasks()},
+            {release.id for stack in view.stacks.all() for release in view.stacks.list_releases(stack.name)},
         )
 
     def add(self, view: StoreView, events: Iterable[Event]) -> None:
@@ -93,6 +103,8 @@ class DirtyIds:
                     self.services.add(service.id)
                 case Node() as node:
                     self._add_node(view, node, event)
+                case Release() as release:
+                    self.releases.add(release.id)
 
     def _add_node(self, view: StoreView, node: Node, event: Event) -> None:
         self.nodes.add(node.id)
@@ -124,6 +136,7 @@ def build_change_items(
     """
     ids = [*((Kind.NODE, id) for id in dirty.nodes), *((Kind.SERVICE, id) for id in dirty.services)]
     ids += ((Kind.TASK, id) for id in dirty.tasks)
+    ids += ((Kind.RELEASE, id) for id in dirty.releases)
     start = 0
     while not start or start < len(ids):
         end = start + _count_ids_that_fit_in_item(view, ids[start : start + VIEWS_PER_STREAM_ITEM_MAX])
@@ -137,6 +150,7 @@ def build_change_items(
             more=end < len(ids),
             failing=tuple(id for id, obj in objects if isinstance(obj, Service) and _is_failing(view, obj, now)),
             unreachable_tasks=tuple(id for id, obj in objects if isinstance(obj, Task) and _is_unreachable(view, obj)),
+            releases=tuple(_summarize_release(view, obj) for _, obj in objects if isinstance(obj, Release)),
             now=now,
         )
         start = max(1, end)
@@ -147,6 +161,15 @@ def _build_service_view(view: StoreView, service: Service, quarantine: Quarantin
         service.id,
         lambda: build_service_view(view, service, quarantine.describe_reason(service.id)),
         lambda reason: build_fallback_service_view(service, reason),
+    )
+
+
+def _summarize_release(view: StoreView, release: Release) -> ReleaseSummary:
+    listed = [evolve(step, after=()) for step in release.changes if step.is_listed]
+    return ReleaseSummary(
+        evolve(release, changes=tuple(listed[:RELEASE_CHANGES_SHOWN_MAX]), rollback_steps=(), parts=()),
+        format_author_name(view, release.author),
+        max(0, len(listed) - RELEASE_CHANGES_SHOWN_MAX),
     )
 
 
@@ -164,17 +187,20 @@ def _count_ids_that_fit_in_item(view: StoreView, ids: Sequence[tuple[Kind, str]]
     counted = 0
     for number, (kind, id) in enumerate(ids):
         counted += view.count_tasks_of_service(ServiceId(id)) if kind is Kind.SERVICE else 0
+        counted += RELEASE_WEIGHT_IN_TASKS if kind is Kind.RELEASE else 0
         if counted > SERVICE_TASKS_PER_STREAM_ITEM_MAX and number:
             return number
     return len(ids)
 
 
-def _get_object(view: StoreView, kind: Kind, id: str) -> Node | Service | Task | None:
+def _get_object(view: StoreView, kind: Kind, id: str) -> Node | Service | Task | Release | None:
     match kind:
         case Kind.NODE:
             return view.node(NodeId(id))
         case Kind.SERVICE:
             return view.service(ServiceId(id))
+        case Kind.RELEASE:
+            return view.stacks.find_release(id)
     return view.task(TaskId(id))
 
 

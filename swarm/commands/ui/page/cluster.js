@@ -1,6 +1,8 @@
 // The cluster as the page knows it. Rows are never changed: a new one replaces the one with its id.
 
-const KINDS = ["services", "tasks", "nodes"];
+import { buildStackRows } from "./stacks.js";
+
+const KINDS = ["services", "tasks", "nodes", "releases"];
 const EVENTS_MAX = 2000;
 const FOLDED_S = 600;
 
@@ -8,6 +10,8 @@ export class Cluster {
   services = new Map();
   tasks = new Map();
   nodes = new Map();
+  releases = new Map();
+  stacks = new Map(); // derived from the services and releases, by name
   events = new Map();
   #usages = new Map();
   #next = null;
@@ -18,7 +22,7 @@ export class Cluster {
 
   /** Take an item of the stream. True when everything that belongs together is there. */
   take(item) {
-    if (item.begins) this.#next = { services: new Map(), tasks: new Map(), nodes: new Map() };
+    if (item.begins) this.#next = { services: new Map(), tasks: new Map(), nodes: new Map(), releases: new Map() };
     const into = this.#next ?? this;
     for (const kind of KINDS) for (const row of item[kind]) into[kind].set(row.id, row);
     for (const id of item.gone) for (const kind of KINDS) into[kind].delete(id);
@@ -39,6 +43,7 @@ export class Cluster {
     if (item.more) return false;
     if (this.#next) Object.assign(this, this.#next);
     this.#next = null;
+    this.stacks = buildStackRows(this.services.values(), this.releases.values());
     return true;
   }
 
@@ -92,8 +97,8 @@ export class Cluster {
   }
 }
 
-/** The address of a row within the page. A service's has its name, which stays when the service is made again. */
-export const addressOf = (view, row) => `#${view}/${view === "services" ? encodeURIComponent(row.name) : row.id}`;
+/** The address of a row within the page. Services and stacks are addressed by name, which stays the same when they are recreated. */
+export const addressOf = (view, row) => `#${view}/${view === "services" || view === "stacks" ? encodeURIComponent(row.name) : row.id}`;
 
 const collator = new Intl.Collator("en", { numeric: true, sensitivity: "base" });
 

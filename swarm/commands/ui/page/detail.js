@@ -1,6 +1,6 @@
-// The details of one service, task or node, beside the list; on small screens in its place.
+// The details of one stack, service, task or node, beside the list; on small screens in its place.
 
-import { addressOf } from "./cluster.js";
+import { addressOf, byText } from "./cluster.js";
 import { age, counted, el, shortId, withCommands } from "./dom.js";
 import { read } from "./feed.js";
 import { showOutput } from "./output.js";
@@ -62,7 +62,7 @@ export class Detail {
     ]);
     this.#failure(row);
     this.#facts({
-      Running: replicas(row), Mode: row.mode, Runs: row.runs, Ports: row.ports, Revision: row.revision,
+      Stack: row.stack ? link("stacks", { name: row.stack }) : "", Running: replicas(row), Mode: row.mode, Runs: row.runs, Ports: row.ports, Revision: row.revision,
       Changed: `${age(this.cluster.now, row.changed_at)} ago`, ID: row.id,
     });
     this.#past(row);
@@ -71,6 +71,22 @@ export class Detail {
     this.#history(row);
     this.#events(row);
     this.#output(row, true);
+    this.#link(row);
+  }
+
+  stacks(row) {
+    const { now } = this.cluster;
+    this.#part("head", "", [row.state, row.note], () => [row.state ? el("p", {}, state(row, row.state)) : null, row.note ? el("p", { className: "reason" }, row.note) : null]);
+    const services = [...row.services].sort((a, b) => byText(a.name, b.name)).map((service) => [service, serviceState(service, this.cluster)]);
+    this.#part("services", counted(services.length, "service"), services, () => [el("ul", { className: "tasks" }, ...services.map(([service, text]) =>
+      el("li", {}, link("services", service), state(service, text), el("span", { className: "dim" }, replicas(service)))))]);
+    this.#part("releases", "Releases", row.releases, () =>
+      [row.releases.length ? el("ul", { className: "releases" }, ...row.releases.map(buildReleaseItem)) : el("p", { className: "dim" }, "No release has been recorded.")]);
+    // The ages change in place, because rebuilding the section every second would clear a text selection.
+    for (const time of this.sections.querySelectorAll(".releases time")) {
+      const text = `${age(now, Date.parse(time.dateTime) / 1000)} ago`;
+      if (time.textContent !== text) time.textContent = text;
+    }
     this.#link(row);
   }
 
@@ -173,7 +189,7 @@ export class Detail {
 
   /** An address without the key: whoever has this page open, with their own rights, sees the same there. */
   #link(row) {
-    const text = `${location.origin}/${addressOf("services", row)}`;
+    const text = `${location.origin}/${addressOf(this.view, row)}`;
     this.#part("link", "", text, () => {
       const copy = async ({ target }) => {
         await navigator.clipboard.writeText(text);
@@ -207,6 +223,19 @@ export class Detail {
     section.replaceChildren(...(heading ? [el("h3", {}, heading)] : []), ...make().filter(Boolean));
     if (focused) section.querySelector(`[href="${CSS.escape(focused)}"]`)?.focus({ preventScroll: true });
   }
+}
+
+/** Return the list item for a release. The caller fills in its age. */
+function buildReleaseItem(release) {
+  const date = new Date(release.at * 1000);
+  return el("li", {},
+    el("b", {}, release.title), state(release, release.state), el("span", {}, release.by),
+    el("time", { className: "dim", dateTime: date.toISOString(), title: date.toLocaleString() }),
+    release.message ? el("p", {}, release.message) : null,
+    release.error ? el("p", { className: "error" }, release.error) : null,
+    ...release.changes.map((text) => el("p", { className: "dim" }, text)),
+    release.omitted_changes ? el("p", { className: "dim" }, `and ${release.omitted_changes} more; see `, el("code", {}, `swarm stack history ${release.stack}`)) : null,
+  );
 }
 
 function reasons(why) {

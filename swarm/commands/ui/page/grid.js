@@ -52,6 +52,7 @@ export class Grid {
   show(rows, sort, chosen, emptyText) {
     this.#rows = rows;
     this.chosen = chosen;
+    this.root.classList.toggle("grouped", Boolean(rows[0]?.is_group));
     for (const [key, cell] of this.#sort)
       cell.setAttribute("aria-sort", key !== sort.key ? "none" : sort.down ? "descending" : "ascending");
     this.root.setAttribute("aria-rowcount", rows.length + 1);
@@ -116,7 +117,7 @@ export class Grid {
       element.style.transform = `translateY(${number * this.height}px)`;
       this.#pool.set(number, element);
     }
-    const classes = `row${number === this.#active ? " active" : ""}${row.id === this.chosen ? " chosen" : ""}`;
+    const classes = `row${row.is_group ? " group" : ""}${number === this.#active ? " active" : ""}${row.id === this.chosen ? " chosen" : ""}`;
     if (element.className !== classes) element.className = classes;
     element.setAttribute("aria-selected", row.id === this.chosen);
     this.columns.forEach((column, at) => {

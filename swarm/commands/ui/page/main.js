@@ -8,6 +8,7 @@ import { el } from "./dom.js";
 import { followCluster, takeKey } from "./feed.js";
 import { Grid } from "./grid.js";
 import { Past, PERIOD_MS } from "./past.js";
+import { STACK_ID_PREFIX } from "./stacks.js";
 import { rowsOf, VIEWS } from "./views.js";
 
 const NAMES = Object.keys(VIEWS);
@@ -29,7 +30,10 @@ function visit(hash) {
 
 /** Open a row. An event leads to what it is about, if that is still there. */
 function open(row) {
+  if (row.is_group) return row.stack ? visit(addressOf("stacks", row)) : undefined;
   if (view !== "events") return visit(addressOf(view, row));
+  const stack = cluster.stacks.get(cluster.releases.get(row.subject)?.stack);
+  if (stack) return visit(addressOf("stacks", stack));
   const found = ["services", "tasks", "nodes"].find((name) => cluster[name].has(row.subject));
   if (found) visit(addressOf(found, cluster[found].get(row.subject)));
 }
@@ -68,13 +72,15 @@ function go() {
       if (link.dataset.view === view) link.setAttribute("aria-current", "page");
       else link.removeAttribute("aria-current");
   }
-  if (detail?.view !== view || detail?.id !== id) {
+  // Stacks have no list of their own. Their details open beside the services.
+  const detailView = name === "stacks" ? name : view;
+  if (detail?.view !== detailView || detail?.id !== id) {
     detail?.close();
     detail = null;
     const host = find("#detail");
     host.hidden = !id;
     document.body.classList.toggle("detailed", Boolean(id));
-    if (id) detail = new Detail(host, cluster, view, id, back);
+    if (id) detail = new Detail(host, cluster, detailView, id, back);
     else host.replaceChildren();
   }
   show();
@@ -83,7 +89,8 @@ function go() {
 function show() {
   const { noun } = VIEWS[view];
   const empty = !isLoaded ? "" : filter.value ? `No ${noun} matches “${filter.value}”.` : `There are no ${noun}s.`;
-  grid.show(rowsOf(view, cluster, filter.value, sorts[view], byText), sorts[view], detail?.id ?? "", empty);
+  const chosen = detail?.view === "stacks" ? STACK_ID_PREFIX + detail.id : (detail?.id ?? "");
+  grid.show(rowsOf(view, cluster, filter.value, sorts[view], byText), sorts[view], chosen, empty);
   detail?.show();
 }
 
@@ -104,12 +111,14 @@ function summarize() {
     if (link.firstElementChild.textContent !== count) link.firstElementChild.textContent = count;
   }
   const found = [];
-  for (const name of ["nodes", "services"]) {
+  for (const name of ["nodes", "stacks", "services"]) {
     const rows = [...cluster[name].values()].filter((row) => row.tone === "bad" || row.tone === "waiting");
     if (rows.length) found.push([name, rows]);
   }
   const busy = [...cluster.services.values()].filter((row) => row.update_total);
   const text = found.map(([name, rows]) => [name, rows.length === 1 ? `${rows[0].name}: ${rows[0].state}` : `${named(rows)} need attention`, rows]);
+  const deploying = [...cluster.stacks.values()].filter((row) => row.tone === "busy");
+  if (deploying.length) text.push(["stacks", deploying.length === 1 ? `${deploying[0].name}: ${deploying[0].state}` : `${deploying.length} stacks are being deployed`, deploying]);
   if (busy.length) text.push(["services", busy.length === 1 ? `${busy[0].name}: ${busy[0].state}` : `${busy.length} services are being updated`, busy]);
   const host = find("#attention"), known = JSON.stringify(text.map(([name, words, rows]) => [name, words, rows[0].id]));
   if (host.dataset.known === known) return;
@@ -118,7 +127,7 @@ function summarize() {
   host.replaceChildren(
     ...text.map(([name, words, rows]) => {
       const showRows = () => {
-        filter.value = rows.length === 1 ? "" : rows[0].update_total ? rows[0].state : "!";
+        filter.value = rows.length === 1 ? "" : rows[0].update_total ? rows[0].state : rows[0].tone === "busy" ? "" : "!";
         visit(rows.length === 1 ? addressOf(name, rows[0]) : `#${name}`);
       };
       return el("button", { type: "button", onclick: showRows, "data-tone": rows.some((row) => row.tone === "bad") ? "bad" : rows[0].tone }, words);

@@ -3,6 +3,7 @@
 // A column's `place` is its place in the two lines that a row has on a phone; columns without one are left out there.
 
 import { age, counted, shortId } from "./dom.js";
+import { groupByStack } from "./stacks.js";
 
 const IMAGE_MAX = 28;
 const TONES = ["bad", "waiting", "busy", "good", "idle"];
@@ -22,6 +23,7 @@ export function serviceState(row, cluster) {
 
 /** `3 of 5`, and how many are done. */
 export function replicas(row) {
+  if (row.is_group) return row.stack ? counted(row.services.length, "service") : "";
   const done = row.completed || row.mode.endsWith("-job") ? `${row.completed} done` : "";
   return done && !row.desired ? done : [`${row.running} of ${row.desired}`, done].filter(Boolean).join(", ");
 }
@@ -39,7 +41,7 @@ export const VIEWS = {
       plain("name", "Name", 1),
       state(serviceState),
       { key: "running", label: "Running", place: 4, text: replicas, order: (row) => row.running },
-      { key: "runs", label: "Runs", place: 3, text: shortImage, title: (row) => row.runs },
+      { key: "runs", label: "Runs", place: 3, text: (row) => (row.is_group ? row.runs : shortImage(row)), title: (row) => row.runs },
       plain("ports", "Ports"),
       since("changed_at", "Changed"),
     ],
@@ -99,7 +101,7 @@ const texts = new WeakMap();
 function words(row, cluster) {
   let found = texts.get(row);
   if (found === undefined) {
-    const parts = [row.name, row.state, row.tone === "bad" || row.tone === "waiting" ? "!" : "", row.runs, row.note, row.role, row.by, row.address, row.ports, row.id];
+    const parts = [row.name, row.state, row.tone === "bad" || row.tone === "waiting" ? "!" : "", row.runs, row.note, row.role, row.by, row.address, row.ports, row.id, row.stack];
     if (row.service) parts.push(cluster.nodeName(row.node));
     found = parts.filter(Boolean).join("\n").toLowerCase();
     texts.set(row, found);
@@ -107,24 +109,30 @@ function words(row, cluster) {
   return found;
 }
 
-/** The rows that contain every word of the filter, sorted. Tasks that were replaced are left out unless asked for. */
+/** The rows that contain every word of the filter, sorted. Tasks that were replaced are left out unless asked for.
+ *  Services are grouped by stack. */
 export function rowsOf(view, cluster, filter, sort, compare) {
   const wanted = filter.toLowerCase().split(/\s+/).filter(Boolean);
   const column = VIEWS[view].columns.find((each) => each.key === sort.key);
   const order = column.order ?? column.text;
-  const found = [];
-  for (const row of cluster[view].values()) {
+  const found = [], unranked = [];
+  const rows = view === "services" ? [...cluster.services.values(), ...cluster.stacks.values()] : cluster[view].values();
+  for (const row of rows) {
     if (view === "tasks" && !row.is_live && !wanted.length) continue;
     if (wanted.length) {
       const text = words(row, cluster);
       if (!wanted.every((word) => text.includes(word))) continue;
     }
-    found.push([order(row, cluster), row]);
+    // A stack's own row affects the position of its group only when its release needs attention.
+    const isRanked = !row.is_group || (sort.key === "state" && row.tone && row.tone !== "good" && row.tone !== "idle");
+    if (isRanked) found.push([order(row, cluster), row]);
+    else unranked.push(row);
   }
   const sign = sort.down ? -1 : 1;
   found.sort(([a, one], [b, other]) => {
     const first = typeof a === "number" ? a - b : compare(a, b);
     return first * sign || compare(one.name, other.name) || (other.is_live ?? 0) - (one.is_live ?? 0) || (other.since ?? 0) - (one.since ?? 0);
   });
-  return found.map(([, row]) => row);
+  const sorted = found.map(([, row]) => row);
+  return view === "services" ? groupByStack([...sorted, ...unranked], cluster.stacks) : sorted;
 }

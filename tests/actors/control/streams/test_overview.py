@@ -10,18 +10,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.actors.control.streams.overview import (
+    RELEASE_CHANGES_SHOWN_MAX,
     VIEWS_PER_STREAM_ITEM_MAX,
     DirtyIds,
     build_change_items,
     follow_cluster,
 )
+from swarm.actors.control.user_replies import filter_object
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
-from swarm.model.changes import Advance, Change, Delete, Kind, Update
+from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.ids import NodeId, RaftId, TaskId, Version
 from swarm.model.objects import NodeStatus, TaskStatus
 from swarm.model.specs import NodeDescription, Replicated
+from swarm.model.stacks import Release, ReleaseResult, ReleaseStep, Stack, StepVerb
 from swarm.model.states import NodeState, Role, TaskState
+from swarm.model.users import User, UserRole
 from swarm.plan.journal import Journal
 from swarm.plan.progress.counts import REPEATED_FAILURE_WINDOW_S
 from swarm.plan.usage import UsageTracker
@@ -50,6 +54,7 @@ class ReaderState:
             self.views |= {view.node.id: view for view in item.nodes}
             self.views |= {view.service.id: view for view in item.services}
             self.views |= {view.task.id: (view, view.task.id in item.unreachable_tasks) for view in item.tasks}
+            self.views |= {summary.release.id: summary for summary in item.releases}
             for id in item.gone:
                 self.views.pop(id, None)
 
@@ -126,6 +131,35 @@ def test_running_task_is_sent_again_when_its_node_goes_down() -> None:
         touched.add(world.store, world.store.apply([tuple(make_change(world, 0, which))], Version(version))[1])
         (item,) = build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW)
         assert (len(item.tasks), item.unreachable_tasks) == (1, unreachable)
+
+
+def test_releases_are_followed_from_creation_to_removal() -> None:
+    world = World()
+    picture = read_full_state(world)
+
+    def commit(*changes: Change) -> None:
+        touched = DirtyIds()
+        touched.add(world.store, world.store.apply([changes], Version(world.store.version + 1))[1])
+        picture.take(build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW))
+        assert picture.views == read_full_state(world).views
+
+    commit(Create(Stack("shop", release=1)), Create(Release("shop", 1)))
+    commit(Update(evolve(world.store.stacks.get_release("shop", 1), result=ReleaseResult.FAILED)))
+    assert picture.views["shop.1"].release.result is ReleaseResult.FAILED
+    commit(Delete(Kind.RELEASE, "shop.1"))
+    assert picture.views == {}
+
+
+def test_release_summary_is_bounded_and_hides_secret_names_from_viewers() -> None:
+    world = World()
+    steps = [ReleaseStep(StepVerb.WAIT, "service", "shop_db"), ReleaseStep(StepVerb.CREATE, "secret", "shop_key")]
+    steps += [ReleaseStep(StepVerb.UPDATE, "service", f"shop_{number}") for number in range(RELEASE_CHANGES_SHOWN_MAX)]
+    release = Release("shop", 1, author="@anna", changes=tuple(steps))
+    world.store.apply([(Create(Stack("shop", release=1)), Create(release))], Version(10_000))
+    (item,) = build_change_items(world.store, DirtyIds.from_view(world.store), FOLLOWER, QuarantineRegistry(), NOW)
+    (summary,) = item.releases
+    assert (summary.by, summary.release.changes, summary.omitted_changes) == ("@anna", tuple(steps[1:-1]), 1)
+    assert "shop_key" not in repr(filter_object(User("vera", UserRole.VIEWER), item))
 
 
 class Raft(Actor):

@@ -1,0 +1,33 @@
+// Derives one row per stack from the services and releases, and groups the service list under those rows. Pure.
+
+export const STACK_ID_PREFIX = "stack:";
+const NO_STACK = { id: STACK_ID_PREFIX, name: "Other services", stack: "", is_group: true, tone: "", state: "", services: [], releases: [] };
+
+/** Return a map from each stack's name to its row. A stack is listed if it has a service or a release. */
+export function buildStackRows(services, releases) {
+  const stacks = new Map();
+  const getStack = (name) => stacks.get(name) ?? stacks.set(name, { ...NO_STACK, id: STACK_ID_PREFIX + name, name, stack: name, services: [], releases: [] }).get(name);
+  for (const service of services) if (service.stack) getStack(service.stack).services.push(service);
+  for (const release of releases) getStack(release.stack).releases.push(release);
+  for (const stack of stacks.values()) {
+    stack.releases.sort((a, b) => b.number - a.number);
+    // A change outside a release does not fix a failed deploy, so it does not decide the stack's state.
+    const release = stack.releases.find((each) => each.is_deployment);
+    if (!release) continue;
+    const runs = release.message ? `${release.title}: ${release.message}` : release.title;
+    Object.assign(stack, { tone: release.tone, state: release.state, note: release.error, by: release.by, changed_at: release.at, runs });
+  }
+  return stacks;
+}
+
+/** Put each stack's row above its services. `rows` holds the sorted services and stacks that match the filter.
+ *  A stack takes the position of its first row, so sorting by state still shows problems first. */
+export function groupByStack(rows, stacks) {
+  if (!stacks.size) return rows;
+  const groups = new Map();
+  for (const row of rows) {
+    if (!groups.has(row.stack)) groups.set(row.stack, [stacks.get(row.stack) ?? NO_STACK]);
+    if (!row.is_group) groups.get(row.stack).push(row);
+  }
+  return [...groups.values()].flat();
+}
