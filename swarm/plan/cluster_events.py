@@ -223,10 +223,11 @@ def _build_job_run_events(view: StoreView, change: Event, now: Instant) -> Itera
     before, job = change.before, change.after
     if not isinstance(job, Service) or not job.runs:
         return
-    old_runs = set(before.runs) if isinstance(before, Service) else set()
+    # A run in progress also changes when it begins or ceases to wait for a node, which is not a new start.
+    old_runs = {evolve(run, missed_nodes=()) for run in before.runs} if isinstance(before, Service) else set()
     for run in job.runs:
         action = RUN_ACTIONS.get(run.state)
-        if run in old_runs or action is None:
+        if evolve(run, missed_nodes=()) in old_runs or action is None:
             continue
         attributes = {"service": job.spec.name, "run": str(run.number)}
         if run.exit_code is not None:

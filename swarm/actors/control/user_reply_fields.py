@@ -341,7 +341,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "runs due_after is_dormant waived_iteration"
     ),
     UpdateStatus: _build_field_rules("state started_at completed_at total failed", message=filter_text),
-    JobRun: _build_field_rules("number state due_at started_at ended_at exit_code by times", note=filter_text),
+    JobRun: _build_field_rules(
+        "number state due_at started_at ended_at exit_code by times missed_nodes", note=filter_text
+    ),
     TaskAddress: _build_field_rules("network address address_ipv6"),
     ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),
     SlotExplanation: _build_field_rules("task placed", text=filter_text, advice=filter_text, nodes=_filter_texts),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.progress import WaitOptions, exit_after_interrupt
@@ -101,11 +103,17 @@ def _print_runs(context: Context, runs: tuple[JobRun, ...]) -> None:
             output.format_time(run.ended_at),
             "" if run.exit_code is None else str(run.exit_code),
             names.get(run.by, run.by),
-            f"{run.note} ({run.times} times)" if run.times > 1 else run.note,
+            _format_run_note(run, names),
         )
         for run in runs
     ]
     output.print_table(header, rows)
+
+
+def _format_run_note(run: JobRun, node_names: Mapping[str, str]) -> str:
+    if run.is_open and run.missed_nodes:
+        return "waiting for node " + ", ".join([node_names.get(id, id) for id in run.missed_nodes])
+    return f"{run.note} ({run.times} times)" if run.times > 1 else run.note
 
 
 def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[TaskId, ...]:

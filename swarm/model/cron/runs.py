@@ -6,7 +6,7 @@ from enum import StrEnum
 
 from attrs import frozen
 
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, NodeId
 
 RUN_HISTORY_MAX = 10
 """The maximum number of past runs to keep, not counting those that are still active."""
@@ -47,9 +47,13 @@ class JobRun:
     by: str = ""
     """The initiator of the run: `schedule`, or the node on which the command was issued."""
     note: str = ""
-    """The reason why the run was skipped or failed."""
+    """The reason why the run was skipped or failed, or the nodes that it has left out."""
     times: int = 1
     """The number of consecutive runs that were skipped for the same reason. `due_at` refers to the last of them."""
+    missed_nodes: tuple[NodeId, ...] = ()
+    """The lost or paused nodes that a global job's run is waiting for, or has ended without. In the latter case, the next
+    run does not wait for them again.
+    """
 
     @property
     def is_open(self) -> bool:

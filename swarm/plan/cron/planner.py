@@ -25,6 +25,7 @@ from swarm.plan.cron import history
 from swarm.plan.cron.due import find_last_due, find_next_due
 from swarm.plan.cron.run_status import evaluate_run
 from swarm.plan.quarantine import working_on
+from swarm.plan.services.eligible import affects_eligibility
 from swarm.plan.services.revise import is_job
 
 CLOCK_SETBACK_MAX_S = 2 * 86_400.0
@@ -65,8 +66,9 @@ class RunsPlanner:
         task's change may have finished its run, or if it may have lost a node.
         """
         after = event.after
-        if isinstance(after, Node):
-            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _get_node_availability) else ()
+        if isinstance(event.object, Node):
+            old, new = (node if isinstance(node, Node) else None for node in (event.before, after))
+            return sorted(memory.on_nodes) if memory.on_nodes and affects_eligibility(old, new) else ()
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
@@ -109,10 +111,6 @@ class RunsPlanner:
         return Plan(memory, tuple(groups), wake)
 
 
-def _get_node_availability(node: Node) -> object:
-    return node.status.state is NodeState.DOWN, node.spec.availability
-
-
 def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, now: Instant) -> Service:
     """Return the service with its run history brought up to date. Add a record for a run that was started by a service
     update, and mark the runs that have finished.
@@ -127,8 +125,9 @@ def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, n
                 memory.left[service.id] = min(remaining, memory.left.get(service.id, remaining))
                 if isinstance(service.spec.mode, GlobalJob):
                     memory.on_nodes.add(service.id)
+                    run = evolve(run, missed_nodes=verdict.away)
             else:
-                run = history.finish_run(run, verdict, now)
+                run = history.finish_run(evolve(run, missed_nodes=verdict.left_out), verdict, now)
                 if verdict.left_out and not run.note:
                     run = evolve(run, note=_describe_unavailable_nodes(view, verdict.left_out))
         runs.append(run)
@@ -144,7 +143,9 @@ def _fail_runs_on_lost_nodes(view: StoreView, service: Service, now: Instant) ->
     for run in service.runs:
         verdict = evaluate_run(view, service, run.number - 1) if run.state is RunState.RUNNING else None
         if verdict is not None and 0 < verdict.left <= len(verdict.away):
-            run = evolve(run, state=RunState.FAILED, ended_at=now, note=_describe_unavailable_nodes(view, verdict.away))
+            missed = (*verdict.away, *verdict.left_out)
+            note = _describe_unavailable_nodes(view, missed)
+            run = evolve(run, state=RunState.FAILED, ended_at=now, note=note, missed_nodes=missed)
         runs.append(run)
     return history.replace_runs(service, runs)
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from attrs import frozen
 
+from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.scheduler.requirements import build_requirements
+from swarm.plan.services.eligible import should_run_on_node
 from swarm.plan.services.jobs import SlotProgress, get_slot_progress
 from swarm.plan.services.keys import get_slot_id
 from swarm.plan.services.restart import describe_termination, get_end_time
@@ -36,8 +39,8 @@ class JobRunOutcome:
     left_out: tuple[NodeId, ...] = ()
     """The lost or paused nodes that the run does not wait for, although they would otherwise be listed in `away`.
 
-    A job without a schedule has no next run that would end the wait, so it ignores these nodes. A node that returns is
-    counted again, like a new node.
+    A job without a schedule has no next run that would end the wait, so it ignores these nodes. A scheduled job
+    ignores the nodes that its previous run has already missed. A node that returns is counted again, like a new node.
     """
 
     @property
@@ -63,10 +66,12 @@ def evaluate_run(view: StoreView, service: Service, iteration: int | None = None
     failed: Task | None = None
     last_end = NEVER
     is_global, away = isinstance(service.spec.mode, GlobalJob), list[NodeId]()
+    covered_nodes: set[NodeId] = set()
     for tasks in _group_run_tasks(view, service, iteration):
         progress = get_slot_progress(build_slot(service.id, get_slot_id(tasks[0]), tasks))
         if is_global and progress is SlotProgress.FREE:
             continue  # its node was drained, or no longer meets the constraints
+        covered_nodes.add(tasks[0].node_id)
         done += progress is SlotProgress.DONE
         last_end = max([last_end, *(get_end_time(task) for task in tasks if task.status.state.is_terminal)])
         if progress is SlotProgress.FAILED:
@@ -78,16 +83,41 @@ def evaluate_run(view: StoreView, service: Service, iteration: int | None = None
             if node is not None and _is_node_unavailable_for_run(node, tasks):
                 away.append(node.id)
     left_out = list[NodeId]()
-    if service.spec.schedule is None and done + active + lost > len(away):  # if every node is away, the run is not done
-        left_out, away, active = away, [], active - len(away)
-    # A global job's total is the number of nodes that got a task, since its tasks are created together, and at least one.
+    excused = set(away) if service.spec.schedule is None else set()
+    if is_global and any(run.number == iteration + 1 and run.is_open for run in service.runs):
+        # A node that is not ready gets no task, so the tasks alone would make the run look complete.
+        missing = _list_nodes_without_task(view, service, covered_nodes)
+        unavailable = [node.id for node in missing if _is_node_unavailable_for_run(node, ())]
+        away += unavailable
+        if service.spec.schedule is None:
+            active += len(unavailable)
+            excused.update(unavailable)
+        else:
+            active += len(missing)
+            excused = _get_previously_missed_nodes(service).intersection(unavailable)
+    if done + active + lost > len(excused):  # if every node is away, the run is not done
+        left_out = [id for id in away if id in excused]
+        away, active = [id for id in away if id not in excused], active - len(left_out)
+    # A global job's total is the number of nodes that have a task or are waited for, and at least one.
     mode = service.spec.mode
     total = mode.total_completions if isinstance(mode, ReplicatedJob) else max(1, done + active + lost)
     return JobRunOutcome(done, total, lost, tuple(away), failed, last_end, tuple(left_out))
 
 
+def _list_nodes_without_task(view: StoreView, job: Service, covered_nodes: Container[NodeId]) -> list[Node]:
+    """Return the nodes that should run the global job, but are not among `covered_nodes`."""
+    requirements = build_requirements(job.spec, view.networks)
+    return [node for node in view.nodes() if node.id not in covered_nodes and should_run_on_node(requirements, node)]
+
+
+def _get_previously_missed_nodes(job: Service) -> set[NodeId]:
+    """Return the nodes that the job's latest completed or failed run has missed."""
+    finished = [run for run in job.runs if run.state in (RunState.COMPLETED, RunState.FAILED)]
+    return set(finished[-1].missed_nodes) if finished else set()
+
+
 def _is_node_unavailable_for_run(node: Node, tasks: Iterable[Task]) -> bool:
-    """Return True if the node is down, or is paused and its task would have to be retried."""
+    """Return True if the node is down, or is paused and a task would have to be started on it."""
     if node.status.state is NodeState.DOWN:
         return True
     return node.spec.availability is Availability.PAUSE and all(

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from enum import Enum
 
-from swarm.model.objects import Node
+from attrs import evolve
+
+from swarm.model.objects import Node, NodeStatus
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.plan.scheduler.filters import Filter, find_static_failure, has_scheduling_change
+from swarm.plan.scheduler.requirements import NodeRequirements
 from swarm.plan.services.context import ServiceContext, make_task_reason, satisfies_constraints
 from swarm.plan.services.slots import Slot, make_stop_change
 
@@ -44,6 +47,16 @@ def get_node_eligibility(ctx: ServiceContext, node: Node | None) -> NodeEligibil
         if find_static_failure(ctx.need, node) in (Filter.PLATFORM, Filter.RUNTIME)
         else NodeEligibility.OPEN
     )
+
+
+def should_run_on_node(requirements: NodeRequirements, node: Node) -> bool:
+    """Return True if the node is eligible for a task of a global job, or would be if it were ready and not paused."""
+    if node.spec.availability is Availability.DRAIN:
+        return False
+    available = evolve(
+        node, status=NodeStatus(NodeState.READY), spec=evolve(node.spec, availability=Availability.ACTIVE)
+    )
+    return find_static_failure(requirements, available) not in (Filter.CONSTRAINTS, Filter.PLATFORM, Filter.RUNTIME)
 
 
 def evict_if_ineligible(ctx: ServiceContext, slot: Slot, eligibility: NodeEligibility) -> bool:

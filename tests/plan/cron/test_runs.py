@@ -414,3 +414,39 @@ def test_overlapping_runs_can_use_more_slots_than_one_plan_examines(monkeypatch:
     world.pass_time(2 * HOUR)
     assert states(world) == [RUNNING, RUNNING]
     assert len(world.running()) == 16
+
+
+def _pause_node(world: World) -> None:
+    world.set_node("b", availability=Availability.PAUSE)
+
+
+@pytest.mark.parametrize("leave", [_mark_node_down, _pause_node])
+def test_global_run_waits_for_a_node_that_is_unavailable_when_it_starts(leave: Callable[[World], None]) -> None:
+    world = world_with_job(mode=GlobalJob())
+    leave(world)
+    world.pass_time(HOUR)
+    assert [(run.state, run.missed_nodes) for run in world.service().runs] == [(RUNNING, ("b",))]
+    world.set_node("b", state=NodeState.READY, availability=Availability.ACTIVE)
+    world.run()
+    assert [(run.state, run.note) for run in world.service().runs] == [(COMPLETED, "")]
+    assert {task.node_id for task in world.tasks()} == {"a", "b"}
+
+
+def test_node_that_stays_down_fails_one_global_run_and_is_named_by_the_next() -> None:
+    world = world_with_job(mode=GlobalJob())
+    _mark_node_down(world)
+    world.pass_time(3 * HOUR)
+    assert states(world) == [FAILED, COMPLETED, COMPLETED]
+    assert {run.note for run in world.service().runs} == {"node b was lost during the run"}
+
+
+@pytest.mark.parametrize(
+    "retire", [lambda world: world.remove_node("b"), lambda world: world.set_node("b", availability=Availability.DRAIN)]
+)
+def test_global_run_stops_waiting_for_a_retired_node(retire: Callable[[World], None]) -> None:
+    world = world_with_job(mode=GlobalJob())
+    _mark_node_down(world)
+    world.pass_time(HOUR)
+    retire(world)
+    world.run()
+    assert [(run.state, run.note) for run in world.service().runs] == [(COMPLETED, "")]
