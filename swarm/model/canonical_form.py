@@ -85,6 +85,7 @@ def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
         after=_sort_unique(
             map(_canonicalize_dependency, spec.after), lambda dependency: (dependency.service, dependency.condition)
         ),
+        time_limit_s=None if spec.time_limit_s is None else _round_duration(spec.time_limit_s),
         schedule=_canonicalize_schedule(spec.schedule),
         confinement=None,  # set by the leader, so not part of what the user specifies
         autoscale=spec.autoscale

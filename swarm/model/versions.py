@@ -104,6 +104,8 @@ ACCESS_CONTROL_VERSION = 8
 
 An older node runs confined tasks without checking them.
 """
+JOB_TIME_LIMIT_VERSION = 9
+"""The version that added time limits for job runs. Only managers need to support it."""
 RELEASES_VERSION = 9
 """The version that added stacks and their releases to the store. Older managers do not know these objects."""
 VERSION = RELEASES_VERSION
@@ -166,6 +168,8 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
     version = compute_spec_version(spec)
+    if spec.time_limit_s is not None:
+        return max(version, JOB_TIME_LIMIT_VERSION)
     if spec.after or spec.schedule:
         return max(version, START_ORDER_VERSION, SCHEDULES_VERSION)
     if spec.autoscale:

@@ -177,6 +177,7 @@ SERVICE: Final[dict[str, list[Any]]] = {
         (Port(80, 8080),),
         (),
     ],
+    "time_limit_s": [30.0, 30.0000000001, None, 60.0],
     "replace_after_s": [30.0, 30.0000000001, None, 0.0],
     "endpoint_mode": [EndpointMode.DNSRR, EndpointMode.VIP],
     "after": [
@@ -213,6 +214,7 @@ SAME: Final = {
         "rollback": 2,
         "ports": 2,
         "replace_after_s": 2,
+        "time_limit_s": 2,
         "after": 2,
         "schedule": 2,
         "autoscale": 2,

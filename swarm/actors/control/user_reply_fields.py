@@ -295,7 +295,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     # Service specs
     specs.ServiceSpec: _build_field_rules(
         "name task mode labels update rollback ports replace_after_s endpoint_mode after schedule autoscale "
-        "at_most_one confinement"
+        "at_most_one confinement time_limit_s"
     ),
     specs.TaskSpec: _build_field_rules(
         "runtime resources restart placement log_driver force_update networks", files=_filter_file_references

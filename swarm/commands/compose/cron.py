@@ -11,6 +11,7 @@ from swarm.model.specs import CronSchedule, Labels, OverlapPolicy
 from swarm.model.specs.cron import UTC
 
 SCHEDULE_KEY = "x-schedule"
+TIME_LIMIT_KEY = "x-time-limit"
 SCHEDULE_SECTION = f"services.NAME.{SCHEDULE_KEY}"
 
 

@@ -233,6 +233,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
                 if needed.service.startswith(f"{stack}_")
             },
             "x-schedule": _export_schedule(spec.schedule),
+            "x-time-limit": _format_duration(spec.time_limit_s),
             "deploy": _export_deploy(spec),
             **export_scaling_keys(spec),
         }

@@ -124,6 +124,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
                 "x-autoscale": "the service [scales automatically](scaling.md)",
+                "x-time-limit": "a duration: a job's run that takes longer [is stopped and fails](services.md#time-limit)",
                 "x-at-most-one": "a task [never runs concurrently with its replacement](at-most-one.md)",
             },
         ),

@@ -109,6 +109,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         endpoint_mode=deploy.parse_endpoint_mode(deploy_fields["endpoint_mode"]),
         after=order.parse_dependencies(fields["depends_on"], key, scope),
         schedule=schedule,
+        time_limit_s=fields[cron.TIME_LIMIT_KEY].read(parse.parse_duration_s, None),
         autoscale=scaling.parse_autoscale(fields[scaling.AUTOSCALE_KEY]),
         at_most_one=fields[scaling.AT_MOST_ONE_KEY].read_bool(),
     )

@@ -12,6 +12,7 @@ from swarm.commands.services.flag_values import (
     parse_duration_or_default,
 )
 from swarm.model.specs import CronSchedule, OverlapPolicy
+from swarm.model.text.durations import parse_duration_s
 
 SCHEDULE_OPTION_KEYS = ("time_zone", "schedule_overlap", "schedule_deadline", "schedule_pause", "schedule_resume")
 
@@ -37,6 +38,11 @@ def apply_schedule_flags(flags: Flags, current_schedule: CronSchedule | None) ->
         deadline_s=apply_value_flag(flags, "schedule_deadline", parse_duration_or_default, current_schedule.deadline_s),
         is_paused=(current_schedule.is_paused or "schedule_pause" in flags) and "schedule_resume" not in flags,
     )
+
+
+def parse_time_limit_s(text: str) -> float | None:
+    """Parse the value of `--time-limit`. Return None for `none`, which removes the limit."""
+    return None if text.strip().lower() == "none" else parse_duration_s(text)
 
 
 def format_schedule(schedule: CronSchedule | None) -> str:

@@ -28,6 +28,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import FileKind, PidMode, RestartCondition
+from swarm.model.text.durations import format_exact_duration
 
 SECURITY_OPTION_CHARS_MAX = 60
 """The maximum number of characters shown per security option. A seccomp profile is pages of JSON; `--format json`
@@ -58,6 +59,8 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
         yield "Logging", " ".join([task.log_driver.name, *format_labels(task.log_driver.options)])
     yield "After", format_dependencies(spec.after)
     yield "Schedule", format_schedule(spec.schedule)
+    if spec.time_limit_s is not None:
+        yield "Time limit", format_exact_duration(spec.time_limit_s)
     yield "Secrets", format_file_references(task, FileKind.SECRET)
     yield "Configs", format_file_references(task, FileKind.CONFIG)
     yield "Ports", format_ports(spec)

@@ -125,7 +125,12 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ),
     ),
     *_group_in_panel(
-        "Job schedule",
+        "Job schedule and time limit",
+        ServiceFlag(
+            "--time-limit",
+            FlagValueKind.TEXT,
+            "Stop and fail a job's run that takes longer than this, such as 30m; or none",
+        ),
         ServiceFlag(
             "--schedule", FlagValueKind.TEXT, "Cron schedule: five fields or @daily; none to run only on demand"
         ),

@@ -13,7 +13,7 @@ from attrs import evolve, fields
 
 from swarm.commands.common import parse
 from swarm.commands.services.after import apply_after_flags
-from swarm.commands.services.cron import apply_schedule_flags
+from swarm.commands.services.cron import apply_schedule_flags, parse_time_limit_s
 from swarm.commands.services.flag_values import (
     Flags,
     apply_choice_flag,
@@ -218,6 +218,7 @@ def _apply_service_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         endpoint_mode=apply_choice_flag(flags, "endpoint_mode", EndpointMode, spec.endpoint_mode),
         after=apply_after_flags(flags, spec.after),
         schedule=apply_schedule_flags(flags, spec.schedule),
+        time_limit_s=apply_value_flag(flags, "time_limit", parse_time_limit_s, spec.time_limit_s),
     )
     return apply_scaling_flags(changed, flags)
 

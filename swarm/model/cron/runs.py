@@ -10,6 +10,11 @@ from swarm.model.ids import Instant, NodeId
 
 RUN_HISTORY_MAX = 10
 """The maximum number of past runs to keep, not counting those that are still active."""
+TIME_LIMIT_MIN_S = 1.0
+"""The shortest time limit for a run. Starting a task takes about this long."""
+TIME_LIMIT_MAX_S = 365 * 86_400.0
+TIME_LIMIT_NOTE_PREFIX = "exceeded the time limit"
+"""The beginning of the note of a run that was stopped by its time limit, and of the reason for stopping its tasks."""
 STARTED_BY_SCHEDULE = "schedule"
 """The value of `JobRun.by` for a run that the cron schedule started."""
 

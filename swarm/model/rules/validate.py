@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, SUBNET_PREFIX_LENGTH_MIN, find_pool_problem
 from swarm.model.cron.crontab import parse_cron_expression
+from swarm.model.cron.runs import TIME_LIMIT_MAX_S, TIME_LIMIT_MIN_S
 from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
 from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
@@ -108,7 +109,7 @@ def find_spec_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = No
 
 def _iter_spec_problems(spec: ServiceSpec) -> Iterator[str]:
     checks = (_check_service(spec), _check_task(spec.task), _check_update_configs(spec), _check_ports(spec))
-    return chain(*checks, find_dependency_problems(spec), find_schedule_problems(spec))
+    return chain(*checks, find_dependency_problems(spec), find_schedule_problems(spec), _check_time_limit(spec))
 
 
 def find_settings_problems(settings: ClusterSettings) -> list[str]:
@@ -347,6 +348,15 @@ def find_dependency_problems(spec: ServiceSpec) -> Iterator[str]:
                 f"dependency {quote_input(dependency.service)}: cannot wait for {dependency.healthy} healthy tasks; "
                 f"the count must be between 0 and {TASKS_PER_SERVICE_MAX}"
             )
+
+
+def _check_time_limit(spec: ServiceSpec) -> Iterator[str]:
+    if spec.time_limit_s is None:
+        return
+    if not isinstance(spec.mode, ReplicatedJob | GlobalJob):
+        yield "only jobs can have a time limit: use mode replicated-job or global-job"
+    if not TIME_LIMIT_MIN_S <= spec.time_limit_s <= TIME_LIMIT_MAX_S:
+        yield f"the time limit is {spec.time_limit_s:g} s; it must be between 1 second and 365 days"
 
 
 def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:

@@ -303,6 +303,8 @@ class ServiceSpec:
 
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
+    time_limit_s: float | None = None
+    """The maximum duration of a job's run in seconds, including waits and retries, or None for no limit."""
 
     def format_task_suffix(self, slot: int, node: str) -> str:
         """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a

@@ -1,4 +1,4 @@
-"""Parses durations such as `1m30s`."""
+"""Parses and formats durations such as `1m30s`."""
 
 from __future__ import annotations
 
@@ -27,3 +27,10 @@ def parse_duration_s(text: str) -> float:
     if not parts or "".join(number + unit for number, unit in parts) != stripped:
         raise ValueError(f"{text!r} is not a duration: write 500ms, 10s, 1m30s or 2h")
     return sum(float(number) * _DURATION_UNITS_S[unit] for number, unit in parts)
+
+
+def format_exact_duration(seconds: float) -> str:
+    """Format a duration in the notation that `parse_duration_s` reads, such as `1h30m` or `2.5s`."""
+    minutes, rest_s = divmod(round(seconds, 3), 60)
+    parts = zip((*divmod(minutes, 60), rest_s), "hms", strict=True)
+    return "".join([f"{amount:g}{unit}" for amount, unit in parts if amount]) or "0s"

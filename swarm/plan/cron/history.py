@@ -6,11 +6,12 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from swarm.model.cron.runs import RUN_HISTORY_MAX, STARTED_BY_SCHEDULE, JobRun, RunState
+from swarm.model.cron.runs import RUN_HISTORY_MAX, STARTED_BY_SCHEDULE, TIME_LIMIT_NOTE_PREFIX, JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service
 from swarm.model.specs import CronSchedule, OverlapPolicy
 from swarm.model.store.view import StoreView
+from swarm.model.text.durations import format_exact_duration
 from swarm.plan.cron.run_status import JobRunOutcome
 
 STILL_RUNNING_SKIP_REASON = "the previous run was still in progress"
@@ -105,6 +106,31 @@ def finish_run(run: JobRun, outcome: JobRunOutcome, now: Instant) -> JobRun:
         return evolve(run, state=RunState.COMPLETED, ended_at=ended_at, exit_code=0)
     code = outcome.failed.status.exit_code
     return evolve(run, state=RunState.FAILED, ended_at=ended_at, exit_code=code, note=outcome.failure)
+
+
+def enforce_time_limit(service: Service, now: Instant) -> Service:
+    """Return the service with every run that has reached the time limit marked as failed. The `jobs` planner then stops
+    the run's tasks.
+    """
+    limit_s = service.spec.time_limit_s
+    overdue = [run for run in service.runs if (end := _get_run_deadline(run, limit_s)) is not None and end <= now]
+    if limit_s is None or not overdue:
+        return service
+    note = f"{TIME_LIMIT_NOTE_PREFIX} of {format_exact_duration(limit_s)}"
+    runs = [
+        evolve(run, state=RunState.FAILED, ended_at=now, note=note) if run in overdue else run for run in service.runs
+    ]
+    # Unless it is dormant, a job without a schedule would fill the slots of the stopped tasks again.
+    return replace_runs(evolve(service, is_dormant=service.spec.schedule is None), runs)
+
+
+def list_run_deadlines(service: Service) -> list[Instant]:
+    """Return the times at which the runs in progress will reach the job's time limit."""
+    return [end for run in service.runs if (end := _get_run_deadline(run, service.spec.time_limit_s)) is not None]
+
+
+def _get_run_deadline(run: JobRun, limit_s: float | None) -> Instant | None:
+    return Instant(run.started_at + limit_s) if limit_s is not None and run.state is RunState.RUNNING else None
 
 
 def stop_open_runs(service: Service, now: Instant, note: str) -> Service:

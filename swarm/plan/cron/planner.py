@@ -86,7 +86,7 @@ class RunsPlanner:
     def plan(
         self, view: StoreView, keys: Collection[str], memory: RunsMemory, now: Instant, ids: IdGenerator
     ) -> Plan[RunsMemory]:
-        """Record the runs that have finished, and start those that are due."""
+        """Record the runs that have finished or reached their time limit, and start those that are due."""
         groups = []
         wake: dict[str, Instant] = {}
         for key in map(ServiceId, keys):
@@ -97,6 +97,8 @@ class RunsPlanner:
                 continue
             with working_on(key):
                 changed, schedule = _update_run_records(view, service, memory, now), service.spec.schedule
+                # Finished runs were recorded first, so one that completed while there was no leader does not fail here.
+                changed = history.enforce_time_limit(changed, now)
                 if schedule is not None and schedule.is_paused:  # no next run would end the wait for lost nodes
                     changed = _fail_runs_on_lost_nodes(view, changed, now)
                 if schedule is None or schedule.is_paused:
@@ -106,6 +108,8 @@ class RunsPlanner:
                     changed, next_at = _start_due_run(view, changed, schedule, now)
                     if next_at is not None:
                         wake[key] = next_at
+                if deadlines := history.list_run_deadlines(changed):
+                    wake[key] = min(*deadlines, wake.get(key, deadlines[0]))
             if changed != service:
                 groups.append((Update(changed),))
         return Plan(memory, tuple(groups), wake)

@@ -1,7 +1,7 @@
 """Orchestrates jobs, whose tasks run to completion: a fixed number in numbered slots, or one on every eligible node.
 
-Each update of the service starts a new run, identified by `job_iteration`. Tasks of older runs are stopped but kept as
-history, so that the output of last night's backup is still available after the next one.
+A run is identified by `job_iteration`, and `job_triggers.py` decides which updates start one. Tasks of older runs are
+stopped but kept as history, so that the output of last night's backup is still available after the next one.
 
 Within a run, a slot is free, active, done (one of its tasks completed) or failed (its last task terminated and may not
 be restarted). A failed slot is not reused, so a job without restarts runs each task once. A node that joins later still
@@ -26,8 +26,9 @@ from itertools import count
 from attrs import evolve
 
 from swarm.model.changes import Advance
+from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX
 from swarm.model.objects import Node, Service, Task
-from swarm.model.placement_reasons import ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason
@@ -191,9 +192,18 @@ def _load_current_run_slot(ctx: ServiceContext, slot_id: SlotId, tasks: Iterable
     for task in tasks:
         if task.job_iteration not in running and task.desired < older:
             ctx.draft.add_slot_changes(
-                make_stop_change(task, make_task_reason(ReasonCode.JOB, "a new run of the job started"), older)
+                make_stop_change(task, _explain_job_stop(ctx.service, task, "a new run of the job started"), older)
             )
     return slot
+
+
+def _explain_job_stop(job: Service, task: Task, default_text: str) -> TaskReason:
+    """Return the reason for stopping a task of a run that is over: the time limit if the run exceeded it, and otherwise
+    `default_text`.
+    """
+    note = next((run.note for run in job.runs if run.number - 1 == task.job_iteration), "")
+    is_cut_short = note.startswith(TIME_LIMIT_NOTE_PREFIX) and not task.status.state.is_terminal
+    return make_task_reason(ReasonCode.JOB, note if is_cut_short else default_text)
 
 
 # --- global jobs ---------------------------------------------------------------------------------------------------
@@ -234,17 +244,16 @@ def _plan_global_job_slots(ctx: ServiceContext, slots: Mapping[SlotId, Collectio
 
 # --- schedules -----------------------------------------------------------------------------------------------------
 def _plan_scheduled_runs(work: ServiceWork) -> Slices[None]:
-    """Plan each active run of a scheduled job, and stop the remaining tasks of all other runs.
+    """Plan each active run of a scheduled or dormant job, and stop the remaining tasks of all other runs.
 
     A job has no active run between two scheduled runs, and can have several if runs may overlap.
     """
     work.pop_changed_slots()
     service, draft = work.ctx.service, work.draft
-    over = make_task_reason(ReasonCode.JOB, "the job run has ended")
     for task in work.ctx.view.tasks_of_service(service.id):
         is_left = task.is_live and not task.status.state.is_terminal
         if is_left and task.job_iteration not in service.active_iterations:
-            draft.add_slot_changes(make_stop_change(task, over))
+            draft.add_slot_changes(make_stop_change(task, _explain_job_stop(service, task, "the job run has ended")))
     for iteration in service.active_iterations:
         ctx = ServiceContext(draft, evolve(service, job_iteration=iteration))
         if isinstance(service.spec.mode, ReplicatedJob):

@@ -35,6 +35,7 @@ NEUTRAL_CHANGES: dict[str, object] = {
     "update": UpdateConfig(parallelism=2),
     "rollback": UpdateConfig(parallelism=2),
     "replace_after_s": 30.0,
+    "time_limit_s": 600.0,
     "endpoint_mode": EndpointMode.VIP,
     "after": (Dependency("db", is_required=False),),
     "schedule": CronSchedule("0 3 1 1 *"),
