@@ -70,7 +70,7 @@ def format_replicas(view: ServiceView) -> str:
     text = f"{view.running}/{view.desired}{note}"
     mode = view.service.spec.mode
     if format_mode(mode).endswith("-job"):
-        if view.service.spec.schedule is not None:
+        if view.service.spec.schedule is not None or view.service.is_dormant:
             return f"{text} ({format_last_run(view.service)})"
         total = getattr(mode, "total_completions", view.desired + view.completed)
         has_failed = any(run.state is RunState.FAILED for run in view.service.runs[-1:])
@@ -79,6 +79,16 @@ def format_replicas(view: ServiceView) -> str:
     limit = view.service.spec.task.placement.max_replicas
     details = [f"{view.completed} completed"] * bool(view.completed) + [f"max {limit} per node"] * bool(limit)
     return f"{text} ({', '.join(details)})" if details else text
+
+
+def format_status(view: ServiceView) -> str:
+    """Summarize a service's state, as in `2/3 running` or `failed: run 1, exit code 1`."""
+    last = next((run for run in reversed(view.service.runs) if run.number), None)
+    if last is not None and last.state is RunState.FAILED and not view.running:
+        return f"failed: run {last.number}, {f'exit code {last.exit_code}' if last.exit_code else last.note}"
+    counts, separator, details = format_replicas(view).partition(" (")
+    tasks, comma, note = counts.partition(",")
+    return f"{tasks} running{comma}{note}{separator}{details}"
 
 
 def format_last_run(service: Service) -> str:

@@ -27,7 +27,7 @@ from swarm.commands.services.fields import build_spec_fields
 from swarm.commands.services.scaling import format_scale_step
 from swarm.commands.services.spec import build_new_spec, build_scaled_spec, build_updated_spec
 from swarm.commands.services.tasks import attach_usage, print_tasks
-from swarm.commands.tables import format_mode, format_replicas, format_workload
+from swarm.commands.tables import format_mode, format_replicas, format_status, format_workload
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
@@ -333,7 +333,7 @@ def explain_service(context: Context, name_or_id: str) -> None:
         output.print_json(answer)
         return
     spec = answer.view.service.spec
-    lines = [f"{spec.name}: {format_replicas(answer.view)} running, {format_mode(spec.mode)}"]
+    lines = [f"{spec.name}: {format_status(answer.view)}, {format_mode(spec.mode)}"]
     lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled))]
     explained: dict[tuple[tuple[str, ...], str], str] = {}
     for slot in answer.slots:

@@ -160,14 +160,19 @@ def _describe_unavailable_nodes(view: StoreView, nodes: Collection[NodeId]) -> s
     return f"node {names} was {'lost' if is_lost else 'paused'} during the run"
 
 
+def get_handled_until(job: Service, now: Instant) -> Instant:
+    """Return the time up to which the job's schedule has been handled. It is later than `now` if the clock was set back."""
+    handled_until = job.due_after or job.created_at
+    return now if handled_until > now + CLOCK_SETBACK_MAX_S else handled_until
+
+
 def _start_due_run(
     view: StoreView, service: Service, schedule: CronSchedule, now: Instant
 ) -> tuple[Service, Instant | None]:
     """Handle the latest scheduled time that has arrived. Return the updated service and the next scheduled time."""
-    since = service.due_after or service.created_at
-    if since > now + CLOCK_SETBACK_MAX_S:
-        since = now
-        service = evolve(service, due_after=now)
+    since = get_handled_until(service, now)
+    if since != (service.due_after or service.created_at):
+        service = evolve(service, due_after=since)
     name = service.spec.name
     due_at = find_last_due(schedule, name, since, now) if since < now else None
     if due_at is not None:

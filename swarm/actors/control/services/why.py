@@ -18,6 +18,7 @@ from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.plan.cron.explain import describe_job_runs
 from swarm.plan.formatting import format_list
 from swarm.plan.progress.waits import describe_startup_step
 from swarm.plan.requests.published_ports import describe_unserved_ports
@@ -62,7 +63,11 @@ def explain_service_tasks(
             _explain_slot(view, task_view.task, task_view, explained, now)
             for task_view in build_task_views(view, shown_tasks)
         ),
-        (*([quarantine_message] if quarantine_message else []), *_collect_service_notes(view, service, shown_tasks)),
+        (
+            *([quarantine_message] if quarantine_message else []),
+            *describe_job_runs(view, service, now),
+            *_collect_service_notes(view, service, shown_tasks),
+        ),
     )
 
 
@@ -78,7 +83,8 @@ def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Itera
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
         yield "no tasks will start: --max-concurrent is 0"
     yield from describe_unserved_ports(view, service.spec)
-    if isinstance(mode, Global | GlobalJob):
+    # Between its runs, a job is not supposed to have tasks.
+    if isinstance(mode, Global | GlobalJob) and service.active_iterations:
         yield from _explain_missing_tasks(view, service, {task.node_id for task in shown_tasks})
 
 
