@@ -6,6 +6,7 @@ from attrs import evolve
 
 from swarm.commands.common import parse
 from swarm.commands.compose.values import ComposeSection, ComposeValue
+from swarm.model.cron.crontab import split_time_zone
 from swarm.model.cron.swarm_cronjob import CRONJOB_LABEL_PREFIX, parse_cronjob_labels
 from swarm.model.specs import CronSchedule, Labels, OverlapPolicy
 from swarm.model.specs.cron import UTC
@@ -27,7 +28,7 @@ def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue)
     if problem:
         deploy.refuse(f"{CRONJOB_LABEL_PREFIX}schedule: {problem}")
     else:
-        zone = f"times are in UTC; for another time zone, use {SCHEDULE_KEY} with a time_zone"
+        zone = f"times are in {labelled.time_zone}; for another time zone, use {SCHEDULE_KEY} with a time_zone"
         deploy.warn(
             f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job that the cluster starts on the "
             f"schedule {labelled.times!r}; {zone}"
@@ -38,13 +39,17 @@ def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue)
 def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
     """Parse `x-schedule`, which is either a cron expression or a mapping."""
     if not isinstance(element.value, dict):
-        return CronSchedule(element.text())
+        zone, times = split_time_zone(element.text())
+        return CronSchedule(times, zone or UTC)
     fields = element.fields(SCHEDULE_SECTION)
     if "times" not in fields:
         element.refuse("the key `times` is required, as in times: '0 3 * * *'")
+    zone, times = split_time_zone(fields["times"].text())
+    if zone and fields["time_zone"].text(zone) != zone:
+        element.refuse("`times` and `time_zone` name different time zones: remove one of them")
     return CronSchedule(
-        fields["times"].text(),
-        fields["time_zone"].text(UTC),
+        times,
+        fields["time_zone"].text(zone or UTC),
         fields["overlap"].read_enum(OverlapPolicy, OverlapPolicy.SKIP),
         fields["deadline"].read(parse.parse_duration_s, None),
         fields["paused"].read_bool(),

@@ -11,6 +11,7 @@ from swarm.commands.services.flag_values import (
     format_flag_name,
     parse_duration_or_default,
 )
+from swarm.model.cron.crontab import split_time_zone
 from swarm.model.specs import CronSchedule, OverlapPolicy
 from swarm.model.text.durations import parse_duration_s
 
@@ -23,7 +24,11 @@ def apply_schedule_flags(flags: Flags, current_schedule: CronSchedule | None) ->
     if text is not None and text.strip().lower() == "none":
         current_schedule = None
     elif text is not None:
-        current_schedule = evolve(current_schedule, times=text) if current_schedule is not None else CronSchedule(text)
+        zone, times = split_time_zone(text)
+        if zone and flags.get("time_zone", zone) != zone:
+            raise ValueError("--schedule and --time-zone name different time zones: remove one of them")
+        base = current_schedule or CronSchedule(times)
+        current_schedule = evolve(base, times=times, time_zone=zone or base.time_zone)
     given = [key for key in SCHEDULE_OPTION_KEYS if key in flags]
     if not given:
         return current_schedule

@@ -94,6 +94,8 @@ class CronExpression:
 def parse_cron_expression(text: str, service_name: str) -> CronExpression:
     """Parse a cron expression for the named service. Raises `ValueError` with a hint about the correct syntax."""
     words = CRON_NICKNAMES.get(text.strip().lower(), text).lower().split()
+    if words and words[0].startswith(("cron_tz=", "tz=")):
+        raise ValueError(f"{quote_input(text)} must name one time zone, followed by five fields as in '0 3 * * *'")
     if words and words[0].startswith("@"):
         raise ValueError(
             f"{quote_input(text)} is not a predefined schedule: use one of {', '.join(CRON_NICKNAMES)}, or five "
@@ -177,3 +179,11 @@ def _parse_cron_value(field: _CronField, text: str) -> int:
         names = f" or {next(iter(field.names))}" if field.names else ""
         raise ValueError(f"{field.name} {quote_input(text)} is invalid: expected {field.first} to {field.last}{names}")
     return number
+
+
+def split_time_zone(text: str) -> tuple[str, str]:
+    """Split `CRON_TZ=Europe/Oslo 30 4 * * *` into the time zone and the cron expression. `TZ=` is accepted as well. The
+    time zone is empty if the text has no such prefix.
+    """
+    match = re.fullmatch(r"\s*(?:CRON_)?TZ=(\S+)\s+(.*)", text, re.DOTALL)
+    return (match[1], match[2]) if match else ("", text)

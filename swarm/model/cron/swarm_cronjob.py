@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from swarm.model.cron.crontab import split_time_zone
 from swarm.model.specs import (
     CronSchedule,
     Global,
@@ -19,6 +20,7 @@ from swarm.model.specs import (
     ServiceMode,
     ServiceSpec,
 )
+from swarm.model.specs.cron import UTC
 from swarm.model.states import RestartCondition
 from swarm.model.text.quote import quote_input
 
@@ -39,7 +41,8 @@ def parse_cronjob_labels(labels: Labels) -> tuple[CronSchedule, str] | None:
     swarm-cronjob stops a run that is still active unless `skip-running` is set. It also accepts a seconds field, which
     must be 0 here.
     """
-    words = labels.get(f"{CRONJOB_LABEL_PREFIX}schedule", "").split()
+    zone, times = split_time_zone(labels.get(f"{CRONJOB_LABEL_PREFIX}schedule", ""))
+    words = times.split()
     if labels.get(f"{CRONJOB_LABEL_PREFIX}enable", "").lower() != "true" or not words:
         return None
     error = ""
@@ -48,7 +51,9 @@ def parse_cronjob_labels(labels: Labels) -> tuple[CronSchedule, str] | None:
             error = f"{quote_input(' '.join(words))} has a seconds field, which is not supported: omit the first field"
         words = words[1:]
     is_skipping = labels.get(f"{CRONJOB_LABEL_PREFIX}skip-running", "").lower() == "true"
-    return CronSchedule(" ".join(words), overlap=OverlapPolicy.SKIP if is_skipping else OverlapPolicy.REPLACE), error
+    return CronSchedule(
+        " ".join(words), zone or UTC, overlap=OverlapPolicy.SKIP if is_skipping else OverlapPolicy.REPLACE
+    ), error
 
 
 def to_job_mode(mode: ServiceMode) -> ServiceMode:
@@ -82,5 +87,5 @@ def convert_cronjob_service(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
     if error:
         return spec, f"label {CRONJOB_LABEL_PREFIX}schedule: {error}"
     mode = compute_scheduled_mode(spec.mode, spec.labels)
-    note = f"the service becomes a job that the cluster starts on the schedule {quote_input(schedule.times)} in UTC"
+    note = f"the service becomes a job that the cluster starts on the schedule {quote_input(schedule.times)} in {schedule.time_zone}"
     return evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None), note

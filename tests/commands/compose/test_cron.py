@@ -75,3 +75,21 @@ def test_disabled_swarm_cronjob_labels_are_ignored() -> None:
 def test_swarm_cronjob_schedule_with_seconds_is_rejected() -> None:
     with pytest.raises(ComposeError, match="has a seconds field"):
         stack_of("deploy: {labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: 30 0 3 * * *}}")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "x-schedule: CRON_TZ=Europe/Oslo 30 4 * * *",
+        "x-schedule: {times: CRON_TZ=Europe/Oslo 30 4 * * *}",
+        "deploy: {labels: [swarm.cronjob.enable=true, swarm.cronjob.schedule=CRON_TZ=Europe/Oslo 30 4 * * *]}",
+        "deploy: {labels: [swarm.cronjob.enable=true, swarm.cronjob.schedule=CRON_TZ=Europe/Oslo 0 30 4 * * *]}",
+    ],
+)
+def test_time_zone_prefix_sets_the_time_zone(text: str) -> None:
+    schedule = stack_of(text).services[0].schedule
+    assert schedule is not None and (schedule.times, schedule.time_zone) == ("30 4 * * *", "Europe/Oslo")
+
+
+def test_x_time_limit_sets_the_time_limit() -> None:
+    assert stack_of("x-time-limit: 1h30m, x-schedule: 0 3 * * *").services[0].time_limit_s == 5400.0

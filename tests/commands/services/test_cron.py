@@ -50,3 +50,11 @@ def test_update_changes_only_the_given_schedule_settings(flags: dict[str, Any], 
 def test_invalid_schedule_flags_are_rejected(flags: dict[str, Any], says: str) -> None:
     with pytest.raises(ValueError, match=says):
         apply_schedule_flags(flags, None)
+
+
+@pytest.mark.parametrize("prefix", ["CRON_TZ", "TZ"])
+def test_time_zone_prefix_sets_the_time_zone(prefix: str) -> None:
+    flags = {"schedule": f"{prefix}=Europe/Oslo 30 4 * * *"}
+    assert apply_schedule_flags(flags, None) == CronSchedule("30 4 * * *", "Europe/Oslo")
+    with pytest.raises(ValueError, match="different time zones"):
+        apply_schedule_flags({**flags, "time_zone": "UTC"}, None)
