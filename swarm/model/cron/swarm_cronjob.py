@@ -87,5 +87,32 @@ def convert_cronjob_service(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
     if error:
         return spec, f"label {CRONJOB_LABEL_PREFIX}schedule: {error}"
     mode = compute_scheduled_mode(spec.mode, spec.labels)
-    note = f"the service becomes a job that the cluster starts on the schedule {quote_input(schedule.times)} in {schedule.time_zone}"
+    times = f"{quote_input(schedule.times)} in {schedule.time_zone}"
+    note = f"the service becomes a job that the cluster starts on the schedule {times}"
     return evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None), note
+
+
+def convert_cronjob_update(spec: ServiceSpec, stored: ServiceSpec) -> tuple[ServiceSpec, str]:
+    """Apply the swarm-cronjob labels in a Docker client's update of a service. Return the spec and a note for the user.
+
+    The schedule changes only if the labels do, so that an unrelated update keeps what `swarm svc update` has set.
+    """
+    old, new = parse_cronjob_labels(stored.labels), parse_cronjob_labels(spec.labels)
+    if not isinstance(stored.mode, ReplicatedJob | GlobalJob):
+        note = f"the labels {CRONJOB_LABEL_PREFIX}* have no effect, because the service is not a job: recreate it"
+        return spec, "" if new is None else note
+    if old is None and new is None and not any(key.startswith(CRONJOB_LABEL_PREFIX) for key in stored.labels):
+        return spec, ""
+    # `docker stack deploy` sends the file's mode again, which is usually replicated with zero replicas.
+    spec = evolve(spec, mode=compute_scheduled_mode(spec.mode, spec.labels), update=None, rollback=None)
+    if new == old:
+        return spec, ""
+    if new is None:
+        return evolve(spec, schedule=None), "the job's schedule is removed"
+    converted, note = convert_cronjob_service(spec)
+    if stored.schedule is not None and converted.schedule is not None:
+        schedule = evolve(
+            converted.schedule, is_paused=stored.schedule.is_paused, deadline_s=stored.schedule.deadline_s
+        )
+        converted = evolve(converted, schedule=schedule)
+    return converted, note

@@ -5,7 +5,8 @@ Invariant: a job runs only if a user or its schedule asked for it. A spec change
 1. The update is forced.
 2. The job has no schedule, before or after the change, and the change affects the work that it does: the task template
    or the number of completions.
-3. The job has no schedule, and the update changes nothing. Docker clients rerun a job this way.
+3. The job has no schedule, and the update changes nothing. Docker clients rerun a job this way. It does not apply to a
+   dormant job, or every later deploy of a file would run the job whose schedule that file has removed.
 
 Every other change, such as a label, a time limit or new registry credentials, neither starts nor stops a run. A
 rollback can match only the second case.
@@ -26,7 +27,7 @@ def is_job(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, ReplicatedJob | GlobalJob)
 
 
-def does_update_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:
+def does_update_start_run(old: ServiceSpec, new: ServiceSpec, *, is_dormant: bool = False) -> bool:
     """Return True if a user's update from the spec `old` to the spec `new` starts a run."""
     if not is_job(new):
         return False
@@ -35,7 +36,7 @@ def does_update_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:
         return True
     if old.schedule or new.schedule:
         return False
-    return _strip_counters(old) == _strip_counters(new) or has_different_work(old, new)
+    return (not is_dormant and _strip_counters(old) == _strip_counters(new)) or has_different_work(old, new)
 
 
 def does_rollback_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:

@@ -17,6 +17,7 @@ from attrs import evolve
 
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.changes import Create, Transaction, Update
+from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import ServiceSpec
@@ -49,7 +50,7 @@ def revise_service(
     """
     state = service.update_status.state if service.update_status else UpdateState.UNKNOWN
     if starts_run is None:
-        starts_run = does_update_start_run(service.spec, spec)
+        starts_run = does_update_start_run(service.spec, spec, is_dormant=_is_awaiting_manual_run(service))
     if spec == service.spec and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:
         return (Update(evolve(service, updated_at=now)),)
     same = has_equivalent_tasks(spec, service.spec)
@@ -120,6 +121,17 @@ def build_next_revision(
     )
     changed = allocate_vip_numbers(view, changed)
     return Update(changed), Create(Revision(service.id, number, spec, created_at=now, author=author, note=note))
+
+
+def _is_awaiting_manual_run(job: Service) -> bool:
+    """Return True if the job is dormant for a reason other than a failed run, which a repeated update should retry."""
+    return job.is_dormant and not has_failed_since_update(job)
+
+
+def has_failed_since_update(job: Service) -> bool:
+    """Return True if the job's latest run has failed, and the job has not been changed since."""
+    last = next((run for run in reversed(job.runs) if run.number), None)
+    return last is not None and last.state is RunState.FAILED and last.ended_at > job.updated_at
 
 
 def _begin_iteration(job: Service, now: Instant) -> Service:

@@ -114,3 +114,11 @@ def test_limit_requires_a_job_and_upgraded_managers() -> None:
 @pytest.mark.parametrize("text", ["0s", "2.5s", "1m", "1h30m", "8760h", "1h1s"])
 def test_formatted_duration_reads_back(text: str) -> None:
     assert format_exact_duration(parse_duration_s(text)) == text
+
+
+def test_repeating_the_update_retries_a_run_that_exceeded_its_limit() -> None:
+    world = start_limited_run()
+    world.pass_time(600)
+    world.declare(world.service().spec)
+    world.run()
+    assert states(world) == [RunState.FAILED, RunState.RUNNING]

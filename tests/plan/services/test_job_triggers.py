@@ -109,6 +109,7 @@ def test_removing_the_schedule_starts_no_run(mode: ServiceMode, earlier_runs: in
     world.pass_time(earlier_runs * HOUR)
     tasks = world.tasks()
     world.declare(make_job_spec(None, mode, version="2"))
+    world.declare(world.service().spec)
     world.add_node("c")
     world.new_leader()
     world.pass_time(2 * HOUR)

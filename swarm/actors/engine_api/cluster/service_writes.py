@@ -22,6 +22,7 @@ from swarm.docker_api.json_field import JsonField
 from swarm.docker_api.object_index import ObjectIndex
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
+from swarm.model.cron.swarm_cronjob import convert_cronjob_service, convert_cronjob_update
 from swarm.model.ids import Version
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
@@ -58,10 +59,11 @@ class ServiceWriteHandlers(ClusterHandlers):
             spec = evolve(
                 spec, name=f"{_derive_name_from_image(spec)}-{self._cluster.node.entropy.new()[:NAME_SUFFIX_LENGTH]}"
             )
+        spec, note = convert_cronjob_service(spec)
         conflict = f"name conflicts with an existing object: service {truncate_input(spec.name)} already exists"
         with prefix_docker_error(conflict, ErrorCode.EXISTS):
             written = await self._cluster.ask(CreateService(spec))
-        return json_response({"ID": written.service.id, "Warnings": [*written.warnings]}, 201)
+        return json_response({"ID": written.service.id, "Warnings": [*filter(None, [note]), *written.warnings]}, 201)
 
     async def update(self, request: HttpRequest, body: object) -> HandlerResult:
         """Replace a service's spec, or roll back to the previous one."""
@@ -98,7 +100,7 @@ class ServiceWriteHandlers(ClusterHandlers):
     async def _replace_spec(
         self, request: HttpRequest, body: object, index: ObjectIndex, service: Service
     ) -> HandlerResult:
-        spec = parse_service_spec(body, service.spec, index)
+        spec, note = convert_cronjob_update(parse_service_spec(body, service.spec, index), service.spec)
         if spec.name != service.spec.name:
             return HttpRejection(501, "renaming services is not supported")
         if type(spec.mode) is not type(service.spec.mode):
@@ -116,9 +118,10 @@ class ServiceWriteHandlers(ClusterHandlers):
             assert former is not None, "the service must exist in the store, since it is visible to the user"
             history = [revision.spec for revision in stored.revisions_of(service.id)]
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
-        spec = _force_redeployed_job(service.spec, spec)
+        if not service.is_dormant:
+            spec = _force_redeployed_job(service.spec, spec)
         written = await self._cluster.ask(UpdateService(service.id, service.version, spec))
-        return json_response({"Warnings": [*written.warnings] or None})
+        return json_response({"Warnings": [*filter(None, [note]), *written.warnings] or None})
 
     async def remove(self, request: HttpRequest) -> HandlerResult:
         """Remove a service. Its tasks are stopped asynchronously."""
