@@ -137,7 +137,7 @@ def test_next_scheduled_run_decides_whether_dependents_start() -> None:
     assert list_wait_reasons(world) == ["fill: 1 of 2 completed"] and runs(world) == [(RunState.RUNNING, "")]
     world.lasting = False
     world.pass_time(HOUR)
-    assert runs(world) == [(RunState.FAILED, "node c was lost during the run"), (RunState.COMPLETED, "")]
+    assert runs(world) == [(state, "node c was lost during the run") for state in (RunState.FAILED, RunState.COMPLETED)]
     assert len(world.running()) == 1
 
 
