@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from attrs import evolve
 
-from swarm.model.cron.runs import RUN_HISTORY_MAX, STARTED_BY_SCHEDULE, TIME_LIMIT_NOTE_PREFIX, JobRun, RunState
+from swarm.model.cron.runs import STARTED_BY_SCHEDULE, TIME_LIMIT_NOTE_PREFIX, JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service
 from swarm.model.specs import CronSchedule, OverlapPolicy
-from swarm.model.store.view import StoreView
 from swarm.model.text.durations import format_exact_duration
 from swarm.plan.cron.run_status import JobRunOutcome
+from swarm.plan.services.run_records import record_current_run as record_current_run
+from swarm.plan.services.run_records import replace_runs as replace_runs
+from swarm.plan.services.run_records import stop_open_runs as stop_open_runs
 
 STILL_RUNNING_SKIP_REASON = "the previous run was still in progress"
 CONCURRENT_RUNS_MAX = 100
@@ -63,17 +63,6 @@ def start_run(service: Service, now: Instant, *, started_by: str, due_at: Instan
     iteration = service.job_iteration + 1 if service.last_execution else service.job_iteration
     service = evolve(service, job_iteration=iteration, last_execution=now, is_dormant=False)
     return replace_runs(service, [*service.runs, JobRun(iteration + 1, due_at=due_at, started_at=now, by=started_by)])
-
-
-def record_current_run(view: StoreView, service: Service, now: Instant) -> Service:
-    """Return the service with a record of its latest run. A run that a service update starts has no record at first."""
-    number = service.job_iteration + 1
-    if not service.last_execution or any(run.number == number for run in service.runs):
-        return service
-    service = stop_open_runs(service, now, "the job was changed")
-    revision = view.revision(service.id, service.revision)
-    run = JobRun(number, started_at=service.last_execution, by="" if revision is None else revision.author)
-    return replace_runs(service, [*service.runs, run])
 
 
 def cancel_queued_scheduled_run(service: Service) -> Service:
@@ -131,26 +120,6 @@ def list_run_deadlines(service: Service) -> list[Instant]:
 
 def _get_run_deadline(run: JobRun, limit_s: float | None) -> Instant | None:
     return Instant(run.started_at + limit_s) if limit_s is not None and run.state is RunState.RUNNING else None
-
-
-def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
-    """Return the service with all open runs marked as stopped. The `jobs` planner then stops their tasks."""
-    runs = [
-        evolve(run, state=RunState.STOPPED, ended_at=now, note=note) if run.is_open else run for run in service.runs
-    ]
-    return replace_runs(service, runs)
-
-
-def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
-    """Return the service with its run history set to `runs`. Of the finished runs, only the most recent are kept."""
-    history = list(runs)
-    surplus = sum(not run.is_open for run in history) - RUN_HISTORY_MAX
-    for run in tuple(history):
-        # Without its record, `record_current_run` would take the latest run for a new one and reopen it.
-        if surplus > 0 and not run.is_open and run.number != service.job_iteration + 1:
-            history.remove(run)
-            surplus -= 1
-    return service if tuple(history) == service.runs else evolve(service, runs=tuple(history))
 
 
 def _record_skipped_run(service: Service, due_at: Instant, note: str) -> Service:

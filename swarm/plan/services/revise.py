@@ -24,11 +24,11 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
-from swarm.plan.cron.history import record_current_run
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
 from swarm.plan.services.job_triggers import is_job as is_job
+from swarm.plan.services.run_records import record_current_run
 from swarm.plan.services.volume_failover import find_newly_unprotected_volume
 
 
