@@ -244,6 +244,9 @@ def test_each_key_behaves_as_documented(section: str, key: str) -> None:
     if fate is SupportLevel.REFUSED:
         assert isinstance(with_it, list) and any(f"{key}: not supported: " in problem for problem in with_it)
         return
+    if key == "x-time-limit":  # the test's service is not a job; `test_cron.py` covers a job
+        assert isinstance(with_it, list) and "only jobs can have a time limit" in with_it[0]
+        return
     if (section, key) in REFUSES_OTHERS:
         assert isinstance(with_it, list) and with_it != without
         return
