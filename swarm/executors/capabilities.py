@@ -119,6 +119,17 @@ class PullsImages(Protocol):
         ...
 
 
+@runtime_checkable
+class PrefetchesImages(Protocol):
+    """The capability of an executor that can pull an image before any task needs it. Without this capability, an update
+    assumes that its image is available.
+    """
+
+    async def prefetch_image(self, image: str, registry_auth: str) -> None:
+        """Return once the image is on this node. Raises the same errors as `Controller.prepare`."""
+        ...
+
+
 @frozen
 class SharedImage:
     """A container image that this node received from another node, or that other nodes can fetch from this node."""

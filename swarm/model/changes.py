@@ -16,6 +16,7 @@ from swarm.model.audit import AuditRecord
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import NEVER, StoreObject, TaskStatus
 from swarm.model.placement_reasons import TaskReason
+from swarm.model.prefetch import PrefetchRequest
 from swarm.model.specs import GenericResource
 from swarm.model.states import TaskState
 from swarm.moved import add_released_names
@@ -92,7 +93,7 @@ class Advance:
     """A change that moves a task's desired state and status forward, never back. It has no effect if the task is gone.
 
     A new status replaces the stored one if its state ranks higher, or if the state is equal and the content differs. If
-    given, `reason` replaces the stored reason, and `waits_for` replaces the stored value while the task is waiting.
+    given, `reason` and `prefetch` replace the stored values, and `waits_for` does so while the task is waiting.
     """
 
     task_id: TaskId
@@ -100,6 +101,7 @@ class Advance:
     status: TaskStatus | None = None
     reason: TaskReason | None = None
     waits_for: str | None = None
+    prefetch: PrefetchRequest | None = None
 
 
 @frozen(weakref_slot=False)

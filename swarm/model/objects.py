@@ -37,6 +37,7 @@ from swarm.model.ids import (
     Version,
 )
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import (
@@ -114,6 +115,8 @@ class TaskStatus:
     """The container's hostname, or empty if it is the default, a prefix of the container ID."""
     image_volumes: tuple[str, ...] = ()
     """Mount points of the anonymous volumes that the image declares with `VOLUME`. Reported once the task runs."""
+    prefetch: PrefetchResult | None = None
+    """The node's answer to the task's `prefetch` request."""
 
 
 INITIAL_TASK_STATUS = TaskStatus()
@@ -171,6 +174,8 @@ class Task:
     """The most recent command that an operator executed in the task. It is stored so that the change to the task
     produces an exec event.
     """
+    prefetch: PrefetchRequest | None = None
+    """The image that the task's node is asked to pull before the task is replaced."""
 
     @property
     def is_live(self) -> bool:
@@ -212,6 +217,10 @@ class UpdateStatus:
     """The number of slots to replace when the update started, or 0 if they have not been counted yet."""
     failed: int = 0
     """The number of new tasks that failed during their monitoring period."""
+    waits_for: str = ""
+    """A description of the unmet dependencies of the new spec. The update replaces no task until this is empty."""
+    is_image_missing: bool = False
+    """Whether a node has failed to pull the new image in advance."""
 
 
 @union_tag(3)
@@ -295,6 +304,8 @@ class Revision:
     version: Version = Version(0)
     release: int = 0
     """The number of the stack release that made the change, or 0 if it was made outside a release."""
+    has_cluster_image: bool = False
+    """Whether the spec's image was distributed by the nodes, rather than by a registry, when the revision was created."""
 
     @property
     def id(self) -> str:

@@ -106,6 +106,10 @@ An older node runs confined tasks without checking them.
 """
 JOB_TIME_LIMIT_VERSION = 9
 """The version that added time limits for job runs. Only managers need to support it."""
+PREFETCH_VERSION = 9
+"""The version in which nodes began to pull an update's image before the old task stops. An update does not wait for the
+image on an older node, or while a manager is older.
+"""
 RELEASES_VERSION = 9
 """The version that added stacks and their releases to the store. Older managers do not know these objects."""
 VERSION = RELEASES_VERSION

@@ -6,7 +6,8 @@ longer needed.
   node, a task is kept until it has terminated if its replacement or an automatic volume failover must wait for that.
 - Task history is deleted, oldest first, when a slot has more tasks than the limit. Three kinds of tasks are kept: those
   that may still be running, those whose termination the orchestrator has not handled yet, and the newest one, which
-  shows whether the slot is finished.
+  shows whether the slot is finished. While the newest task waits for its dependencies, the last one that started is
+  kept too.
 - A revision is deleted when its service has more revisions than the limit and no task refers to it. Revisions that the
   next one duplicates are deleted first. All revisions of a removed service are deleted along with its last tasks.
 - A version of a secret or config is deleted when a newer one exists and no revision refers to it. An old password
@@ -180,7 +181,7 @@ def _may_unblock_reaping(old_task: Task | None, new_task: Task) -> bool:
     if old_task is None:
         return bool(new_task.origin)
     if new_task.is_live:
-        return False
+        return bool(old_task.waits_for) and not new_task.waits_for
     if new_task.desired is not old_task.desired:
         return True
     return new_task.status.state is not old_task.status.state and new_task.status.state.is_terminal
@@ -238,11 +239,13 @@ def _reap_slot(draft: _ReapDraft, service_id: ServiceId, tasks: Collection[Task]
     if limit is None:
         return
     excess = len(staying) - max(limit, 1)
+    # A waiting task may start despite a failed job if a predecessor has started (`start_order/waits.py`).
+    started = next((task for task in reversed(staying) if not task.waits_for), None) if staying[-1].is_live else None
     # Always keep the newest task, which shows whether the slot is finished.
     for task in staying[:-1]:
         if excess <= 0:
             return
-        if _is_history_task(task):
+        if _is_history_task(task) and task is not started:
             draft.delete(task)
             excess -= 1
 

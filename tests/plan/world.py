@@ -19,6 +19,7 @@ from swarm.model.events import Event
 from swarm.model.ids import ClusterId, IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.prefetch import PrefetchResult, PrefetchState
 from swarm.model.specs import (
     ClusterSettings,
     FileReference,
@@ -37,6 +38,7 @@ from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
+from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.nodes.assignments import to_assigned_task
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.progress.progress import compute_service_progress
@@ -104,6 +106,8 @@ class World:
         """The programs (the `version` of a spec) whose tasks fail at startup."""
         self.refused: set[str] = set()
         """The programs that every node rejects."""
+        self.slow: set[str] = set()
+        """The images whose prefetch does not finish."""
         self.finishing: set[str] = set()
         """The programs that complete as soon as they run."""
         self.stubborn: set[TaskId] = set()
@@ -189,7 +193,9 @@ class World:
         node = Node(
             NodeId(name),
             NodeSpec(labels=labels),
-            description=NodeDescription(hostname=name, executors=("process",), version=VERSION, **description),
+            description=NodeDescription(
+                hostname=name, **{"executors": ("process",), "version": VERSION, **description}
+            ),
             status=NodeStatus(state, since=self.now),
         )
         self.commit(Create(node))
@@ -277,6 +283,13 @@ class World:
         """Commit a task status, as the dispatcher would."""
         self.commit(Advance(TaskId(id), status=TaskStatus(state, at=self.now, applied_at=self.now, **status)))
 
+    def answer_prefetch(self, id: str, error: str = "") -> None:
+        """Report that the task's node has pulled the requested image, or has failed to with `error`."""
+        task = self.task(id)
+        assert task.prefetch is not None
+        result = PrefetchResult(task.prefetch.id, PrefetchState.FAILED if error else PrefetchState.PULLED, error)
+        self.commit(Advance(task.id, status=evolve(task.status, applied_at=self.now, prefetch=result)))
+
     def new_leader(self) -> None:
         self.rehearsal.restart_planners()
 
@@ -321,6 +334,11 @@ class World:
                 continue
             if self.scheduled and task.status.state < TaskState.ASSIGNED:
                 continue  # The task has not been sent to its node yet.
+            request = find_unanswered_request(task)
+            if request is not None and request.image not in self.slow:
+                self.answer_prefetch(task.id, "no such image" if request.image in self.refused else "")
+                moved = True
+                continue
             state = self._step(to_assigned_task(task))
             if state is not None and state is not task.status.state:
                 error, code = ("exit code 1", 1) if state is TaskState.FAILED else ("", None)

@@ -6,12 +6,13 @@ import pytest
 import trio
 
 from swarm.model.ids import RevisionNumber
+from swarm.model.states import UpdateState
 from swarm.plan.images.needs import IMAGE_DELETION_SETTLE_S
 from swarm.testing.sim.images import build_image, make_sharing_executors
 from swarm.testing.world import World
-from swarm.wire.messages.control import RollbackService
+from swarm.wire.messages.control import GetService, RollbackService, UpdateService
 from swarm.wire.messages.images import PruneAllImages
-from tests.sim.plants.images import DELETED_S, check_image_replicas, deploy, prune_images_under_faults
+from tests.sim.plants.images import DELETED_S, check_image_replicas, deploy, make_spec, prune_images_under_faults
 from tests.sim.scenario_helpers import assert_no_violations
 
 
@@ -40,6 +41,32 @@ async def prune_all_then_roll_back(world: World) -> None:
     check_image_replicas(world, "after a clean-up of everything")
     await world.ask("m2", RollbackService("web", to_revision=RevisionNumber(1)))
     await world.converge(within_s=120)
+
+
+async def update_to_missing_image(world: World) -> None:
+    """Update to an image that no node has, lose the leader meanwhile, and then update to a real build."""
+    world.executors = make_sharing_executors(world)
+    await world.boot(managers=3, workers=0)
+    await world.converge(within_s=30, stays_s=1)
+    service, store = await deploy(world, 1), world.checkers.store
+    await world.converge(within_s=60, stays_s=1)
+    running = {task.id for task in store.tasks() if task.is_up}
+    known = (await world.ask("m2", GetService("web"))).service
+    await world.ask("m2", UpdateService(known.id, known.version, make_spec("sha256:" + "f" * 64)))
+    assert world.leader is not None
+    leader = world.leader.name
+    await world.crash(leader)
+    world.start(leader)
+    await trio.sleep(30)
+    assert {task.id for task in store.tasks() if task.is_up} == running
+    status = (await world.ask("m2", GetService(service.id))).service.update_status
+    assert status is not None and status.state is UpdateState.PAUSED and "no node has image" in status.message
+    await deploy(world, 2)
+    await world.converge(within_s=60, stays_s=1)
+
+
+def test_update_to_a_missing_image_stops_no_task() -> None:
+    assert_no_violations("1", update_to_missing_image)
 
 
 def test_prune_all_removes_user_builds_but_keeps_rollback_images() -> None:

@@ -41,6 +41,7 @@ from swarm.model.objects import (
     UpdateStatus,
 )
 from swarm.model.placement_reasons import FilterRejection, TaskReason
+from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.stacks import Release, ReleaseStep
 from swarm.model.states import FileKind
 from swarm.model.usage import TaskUsage
@@ -340,9 +341,11 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "id spec revision previous update_status job_iteration last_execution created_at updated_at version numbers "
         "runs due_after is_dormant waived_iteration"
     ),
-    UpdateStatus: _build_field_rules("state started_at completed_at total failed", message=filter_text),
     JobRun: _build_field_rules(
         "number state due_at started_at ended_at exit_code by times missed_nodes", note=filter_text
+    ),
+    UpdateStatus: _build_field_rules(
+        "state started_at completed_at total failed is_image_missing", message=filter_text, waits_for=filter_text
     ),
     TaskAddress: _build_field_rules("network address address_ipv6"),
     ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),
@@ -350,21 +353,25 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     TaskView: _build_field_rules("task service_name node_name image name set_aside usage"),
     Task: _build_field_rules(
         "id service_id revision slot node_id desired status created_at job_iteration generic reason version origin "
-        "restarts start_after last_program",
+        "restarts start_after last_program prefetch",
         waits_for=filter_text,
     ),
     TaskStatus: _build_field_rules(
-        "state at exit_code pid handle ports applied_at running_at addresses published_at hostname image_volumes",
+        "state at exit_code pid handle ports applied_at running_at addresses published_at hostname image_volumes prefetch",
         message=filter_text,
         error=filter_text,
     ),
+    PrefetchRequest: _build_field_rules("id image", registry_auth=_mask_registry_credentials),
+    PrefetchResult: _build_field_rules("id state", error=filter_text),
     PortStatus: _build_field_rules("target published protocol"),
     TaskReason: _build_field_rules("code blocked previous_task", text=filter_text, made=filter_text),
     FilterRejection: _build_field_rules("filter nodes examples", text=filter_text),
     ExecRecord: _build_field_rules("at by", text=filter_text),
     TaskUsage: _build_field_rules("task_id cpus memory_bytes answers"),
     ScaleStep: _build_field_rules("at", text=filter_text),
-    Revision: _build_field_rules("service_id number spec created_at author version release", note=filter_text),
+    Revision: _build_field_rules(
+        "service_id number spec created_at author version has_cluster_image release", note=filter_text
+    ),
     Release: _build_field_rules(
         "stack number kind author created_at message phase result finished_at version failed_service failed_task "
         "on_failure timeout_s restores",
@@ -382,7 +389,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     StackProblem: _build_field_rules("code", text=filter_text, hint=filter_text),
     ServiceProgress: _build_field_rules(
-        "service_id mode desired running converged failed removed stopping failed_task can_return is_refused began_at",
+        "service_id mode desired running converged failed removed stopping failed_task can_return failed_job is_refused began_at",
         text=filter_text,
         blocked=_filter_texts,
         last_error=filter_text,

@@ -72,6 +72,8 @@ def build_task_view(view: StoreView, task: Task) -> TaskView:
     spec = view.spec_of(task)
     service, node = spec.name if spec is not None else task.service_id, format_node_name(view, task.node_id)
     part = spec.format_task_suffix(task.slot, node) if spec is not None else task.slot or node
+    if task.prefetch is not None and task.prefetch.registry_auth:  # only the task's node needs the credentials
+        task = evolve(task, prefetch=evolve(task.prefetch, registry_auth=""))
     return TaskView(task, service, node, describe_workload(spec), f"{service}.{part}")
 
 

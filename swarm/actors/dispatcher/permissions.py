@@ -61,6 +61,8 @@ def limit_status(status: TaskStatus) -> TaskStatus:
     """Return the status with its message and error truncated. Raise INVALID if it is still too large."""
     if len(status.message) > STATUS_TEXT_LENGTH_MAX or len(status.error) > STATUS_TEXT_LENGTH_MAX:
         status = evolve(status, message=truncate_status_text(status.message), error=truncate_status_text(status.error))
+    if status.prefetch is not None and len(status.prefetch.error) > STATUS_TEXT_LENGTH_MAX:
+        status = evolve(status, prefetch=evolve(status.prefetch, error=truncate_status_text(status.prefetch.error)))
     _check_size(dumps(status, TaskStatus), STATUS_BYTES_MAX, "the status of a task")
     return status
 

@@ -207,8 +207,9 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, is_re
                 display.end()
                 _print_log_tail(context, last.failed_task)
                 task_error = "" if last.last_error in last.text else f"; the last task {last.last_error}"
-                rollback_hint = f"run `swarm svc rollback {name}` to undo the update" if last.can_return else ""
-                exit_with_error(f"{name} failed: {last.text}{task_error}", ExitCode.FAILED, rollback_hint)
+                exit_with_error(
+                    f"{name} failed: {last.text}{task_error}", ExitCode.FAILED, _format_failure_hint(name, last)
+                )
             if last.hopeless:
                 display.end()
                 raise _ServiceStalled(last)
@@ -232,6 +233,18 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, is_re
     output.warn(last.notes if last is not None else ())
     if last is not None and last.removed and not is_removal:
         exit_with_error(f"{name} was removed in the meantime", ExitCode.FAILED)
+
+
+def _format_failure_hint(name: str, progress: ServiceProgress) -> str:
+    """Return the commands that get a failed service going again, or an empty string if none is known."""
+    hints = []
+    if job := progress.failed_job:
+        hints.append(
+            f"correct job {job}, or retry it with `swarm svc run {job}`; {name} continues once it has completed"
+        )
+    if progress.can_return:
+        hints.append(f"run `swarm svc rollback {name}` to undo the update")
+    return "\n".join(hints)
 
 
 def _compute_stable_period_s(service: Service, wait: WaitOptions) -> float:

@@ -21,6 +21,7 @@ from swarm.executors.base import (
     ExecutorError,
     ExecutorUnavailable,
     LogOptions,
+    TemporaryError,
     Workload,
 )
 from swarm.executors.capabilities import ClusterImages, DnsClient, SharedImage, StrayTask
@@ -252,6 +253,15 @@ class DockerExecutor(LeaseGuardMixin):
 
     async def process_on(self, number: int) -> tuple[int, str]:
         return await self._dns_clients.process_on(number)
+
+    async def prefetch_image(self, image: str, registry_auth: str) -> None:
+        """Pull the image unless the engine has it. See `PrefetchesImages`."""
+        if await self._engine.find("image", image) is not None:
+            return
+        shared = await self._pull_image(image, registry_auth)
+        # The node's list of shared images can lag behind a `docker image prune`.
+        if shared is not None and await self._engine.find("image", shared.id) is None:
+            raise TemporaryError(f"image {shared.name} was deleted in the meantime")
 
     async def why_no_image(self, image: str) -> str:
         """Return the reason why the image is unavailable, or an empty string if it is available. The registry is

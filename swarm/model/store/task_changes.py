@@ -12,6 +12,7 @@ copy_with_version = make_copier(Task, "version")
 copy_with_assignment = make_copier(Task, "node_id", "status", "generic", "reason", "version")
 _copy_with_progress = make_copier(Task, "desired", "status", "reason", "version")
 _copy_with_wait = make_copier(Task, "waits_for", "version")
+_copy_with_prefetch = make_copier(Task, "prefetch", "version")
 _copy_with_running_at = make_copier(TaskStatus, "running_at")
 
 
@@ -68,6 +69,8 @@ def apply_advance(before: Task, change: Advance, index: Version) -> Task:
     # Once `waits_for` has been cleared, it is never set again.
     if change.waits_for is not None and before.waits_for and change.waits_for != before.waits_for:
         before = _copy_with_wait(before, change.waits_for, index)
+    if change.prefetch is not None and change.prefetch != before.prefetch:
+        before = _copy_with_prefetch(before, change.prefetch, index)
     desired, status, reason = before.desired, before.status, before.reason
     if change.desired is not None and change.desired > desired:
         desired = change.desired

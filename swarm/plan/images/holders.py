@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from swarm.model.image import format_image_name
 from swarm.model.objects import Node
+from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 
@@ -23,6 +24,31 @@ def find_image_holders(view: StoreView, digest: str) -> list[tuple[Node, bool]]:
         if any(image.digest == digest for image in node.description.images)
     ]
     return sorted(holders, key=lambda holder: not holder[1])[:IMAGE_HOLDERS_MAX]
+
+
+def has_cluster_image(view: StoreView, spec: ServiceSpec) -> bool:
+    """Return True if the spec runs an image that some node offers to the other nodes."""
+    runtime = spec.task.runtime
+    return isinstance(runtime, ContainerSpec) and _is_image_hosted(view, runtime.image)
+
+
+def is_image_lost(view: StoreView, image: str) -> bool:
+    """Return True if the image was distributed by the nodes, and no node has it anymore.
+
+    The reference alone does not show whether a registry has the image, so the answer relies on the stored revisions.
+    """
+    return not _is_image_hosted(view, image) and any(
+        revision.has_cluster_image
+        and isinstance(revision.spec.task.runtime, ContainerSpec)
+        and revision.spec.task.runtime.image == image
+        for service in view.services()
+        for revision in view.revisions_of(service.id)
+    )
+
+
+def _is_image_hosted(view: StoreView, image: str) -> bool:
+    digest = image.partition("@")[2]
+    return bool(digest) and any(held.digest == digest for node in view.nodes() for held in node.description.images)
 
 
 def join_with_and(names: Sequence[str]) -> str:

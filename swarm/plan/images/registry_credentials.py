@@ -76,8 +76,11 @@ def may_read_registry_login(view: StoreView, node_id: NodeId, host: str) -> bool
     node = view.node(node_id)
     if node is not None and node.role is Role.MANAGER:
         return True
-    runtimes = [spec.task.runtime for task in view.tasks_of_node(node_id) if (spec := view.spec_of(task)) is not None]
-    return any(isinstance(runtime, ContainerSpec) and get_registry_host(runtime.image) == host for runtime in runtimes)
+    tasks = view.tasks_of_node(node_id)
+    runtimes = [spec.task.runtime for task in tasks if (spec := view.spec_of(task)) is not None]
+    images = [runtime.image for runtime in runtimes if isinstance(runtime, ContainerSpec)]
+    images += [task.prefetch.image for task in tasks if task.prefetch is not None and task.is_live]
+    return any(get_registry_host(image) == host for image in images)
 
 
 def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:

@@ -1,8 +1,10 @@
 """Tracks one node's assignments, and computes the changes to send to it. Pure.
 
 A node sees only its own tasks, from the state ASSIGNED onward, including terminated ones that are still stored. It
-receives a task when the task first becomes visible and when its desired state changes; its own status reports are never
-echoed back. Each spec is sent once per session, and both the manager and the node drop it when the last task that
+receives a task when the task first becomes visible and when its desired state or prefetch request changes; its own status
+reports are never echoed back.
+
+Each spec is sent once per session, and both the manager and the node drop it when the last task that
 refers to it is removed. The cost of a change depends on the tasks it involves, never on the node's total number of
 tasks.
 """
@@ -15,6 +17,7 @@ from attrs import evolve, frozen
 
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Task
+from swarm.model.prefetch import PrefetchRequest
 from swarm.model.specs import GenericResource, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
@@ -29,6 +32,7 @@ class SentTask:
     desired: TaskState
     generic: tuple[GenericResource, ...]
     spec: SpecKey
+    prefetch: PrefetchRequest | None = None
 
 
 @frozen
@@ -175,4 +179,4 @@ def to_assigned_task(task: Task) -> Task:
 
 
 def _to_sent_task(task: Task) -> SentTask:
-    return SentTask(task.desired, task.generic, (task.service_id, task.revision))
+    return SentTask(task.desired, task.generic, (task.service_id, task.revision), task.prefetch)

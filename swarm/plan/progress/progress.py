@@ -16,7 +16,7 @@ from swarm.model.cron.runs import RunState
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
-from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, UpdateState
+from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import pluralize
@@ -28,7 +28,7 @@ from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.revise import can_roll_back
 from swarm.plan.slices import Slices
-from swarm.plan.start_order.waits import DependencyChecker
+from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
 
 ITEMS_PER_SLICE = 500
 """The number of slots or tasks examined before yielding to the event loop. Examining this many takes 1 to 4 ms."""
@@ -111,13 +111,24 @@ def _examine_service(
     for examined, _ in enumerate(chain(count_slots(ctx, tasks, count), collect_wait_reasons(ctx, count)), 1):
         if examined % ITEMS_PER_SLICE == 0:
             yield None
-    if count.prospects.waiting and (yield from _are_dependencies_progressing(view, service.spec, now, progress_cache)):
-        count.prospects.coming += 1
-    verdict = _describe_final_failure(service, count) if is_steady else ""
+    update_wait = _get_update_wait(service, count)
+    if update_wait:
+        count.waits[f"waiting for {update_wait}"] = None
+    blocker = NO_START_BLOCKER
+    if update_wait or count.prospects.waiting:
+        blocker = DependencyChecker(view, now).find_service_blocker(service, service.spec)
+        if (yield from _are_dependencies_progressing(view, service.spec, now, progress_cache)):
+            count.prospects.coming += 1
+    verdict = _describe_final_failure(service, count, blocker) if is_steady else ""
     is_complete = count.served == count.desired and not count.surplus and not count.stopping
     hopeless = [] if count.stopping else count.prospects.list_stalled_tasks(_is_updating(service))
     if hopeless and hopeless[0].status.state.is_terminal:
         count.failure = hopeless[0]
+    stall = describe_stall(format_slot_name(ctx, hopeless[0]), hopeless[0], len(hopeless)) if hopeless else ""
+    if not stall and update_wait and blocker.waits_for and not count.prospects.coming and not count.stopping:
+        stall = f"the update is waiting for {update_wait}; the dependency is not making progress"
+    failed_job = view.get_service_by_name(blocker.failed_job) if blocker.failed_job else None
+    shown = count.failure if failed_job is None else _find_last_failed_task(view, failed_job)
     return ServiceProgress(
         service_id,
         _MODE_NAMES[type(service.spec.mode)],
@@ -129,12 +140,29 @@ def _examine_service(
         blocked=tuple(count.waits)[:BLOCKED_REASONS_MAX],
         last_error=describe_termination(count.failure) if count.failure else "",
         stopping=count.stopping,
-        failed_task=count.failure.id if count.failure else TaskId(""),
-        can_return=can_roll_back(view, service),
-        hopeless=describe_stall(format_slot_name(ctx, hopeless[0]), hopeless[0], len(hopeless)) if hopeless else "",
+        failed_task=shown.id if shown else TaskId(""),
+        can_return=can_roll_back(view, service) or (bool(update_wait) and _has_rollback_target(service)),
+        hopeless=stall,
         is_refused=bool(hopeless) and all(map(has_failed_to_start, hopeless)),
         began_at=count.began_max,
+        failed_job=blocker.failed_job,
     )
+
+
+def _get_update_wait(service: Service, counts: SlotCounts) -> str:
+    """Return the unmet dependencies that keep the update from replacing the remaining tasks, or an empty string."""
+    status = service.update_status
+    return status.waits_for if status is not None and _is_updating(service) and counts.served < counts.desired else ""
+
+
+def _has_rollback_target(service: Service) -> bool:
+    status = service.update_status
+    return status is not None and status.state is UpdateState.UPDATING and service.previous is not None
+
+
+def _find_last_failed_task(view: StoreView, job: Service) -> Task | None:
+    failed = [task for task in view.tasks_of_service(job.id) if task.status.state is TaskState.FAILED]
+    return max(failed, key=lambda task: task.created_at, default=None)
 
 
 def _are_dependencies_progressing(
@@ -200,7 +228,7 @@ def _is_updating(service: Service) -> bool:
     return service.update_status is not None and service.update_status.state in ACTIVE_UPDATE_STATES
 
 
-def _describe_final_failure(service: Service, counts: SlotCounts) -> str:
+def _describe_final_failure(service: Service, counts: SlotCounts, blocker: StartBlocker) -> str:
     """Explain why the service has failed permanently. Return an empty string if it has not failed, or if the outcome of
     some slots is not known yet.
 
@@ -214,6 +242,11 @@ def _describe_final_failure(service: Service, counts: SlotCounts) -> str:
         return f"{counts.served} of {counts.desired} {done}; {status.message}"
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
         return "the update failed and was rolled back"
+    if blocker.failure:
+        kept = "; the old tasks keep running" if _get_update_wait(service, counts) else ""
+        return f"a dependency cannot be met: {blocker.failure}{kept}"
+    if counts.without_image and not _is_updating(service):
+        return f"{counts.without_image} of {counts.desired} tasks were not updated because the image is not available"
     if counts.lost and counts.served + counts.lost >= counts.desired and not _is_updating(service):
         return f"{counts.lost} of {counts.desired} tasks ended and will not be restarted"
     return ""

@@ -30,9 +30,9 @@ class ServiceProgress:
     stopping: int = 0
     """The number of tasks that are still stopping."""
     failed_task: TaskId = TaskId("")
-    """The ID of the task that `last_error` came from."""
+    """The ID of the task that `last_error` came from, or of the last task of `failed_job`."""
     can_return: bool = False
-    """Whether an update is paused and can be rolled back."""
+    """Whether an update is paused or is waiting for a dependency, and can be rolled back."""
     hopeless: str = ""
     """The reason why the service has stalled. The cluster keeps retrying regardless. The reason is reported to clients
     only after the stall has lasted for some time.
@@ -43,6 +43,8 @@ class ServiceProgress:
     """Whether every stalled task failed before it could start. Such failures rarely resolve on their own."""
     began_at: Instant = Instant(0.0)
     """The time at which the newest running task started, by the leader's clock, or 0 if unknown."""
+    failed_job: str = ""
+    """The name of a job that the service is waiting for and that has failed."""
 
 
 @frozen

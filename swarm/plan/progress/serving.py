@@ -16,6 +16,7 @@ from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.eligible import NodeEligibility, get_node_eligibility
 from swarm.plan.services.jobs import SlotProgress, filter_current_run, get_slot_progress
 from swarm.plan.services.keys import NODE_KEY_PREFIX, get_slot_id
+from swarm.plan.services.readiness import find_failed_prefetch
 from swarm.plan.services.slots import Slot, build_slot, find_abandoned_task, find_finished_task
 
 _RUNNING = TaskState.RUNNING
@@ -35,6 +36,8 @@ class SlotCounts:
     """The number of slots that are running an up-to-date task or have finished successfully."""
     lost: int = 0
     """The number of slots that have failed permanently."""
+    without_image: int = 0
+    """The number of slots that keep their old task because their node could not pull the new image."""
     surplus: int = 0
     prospects: StallDetector = field(factory=StallDetector)
     """The stall detector that classifies the slots that have live tasks but may not have reached their desired state."""
@@ -111,6 +114,8 @@ def _count_slot(ctx: ServiceContext, slot: Slot, counts: SlotCounts) -> None:
         counts.served += 1
         counts.began_max = max(counts.began_max, min(map(_get_start_time, right)))
         counts.surplus += len(live) - 1
+    elif find_failed_prefetch(ctx, live) is not None:
+        counts.without_image += 1
     elif live:
         if find_abandoned_task(ctx, slot) is not None and all(
             ctx.get_task_node_condition(task) is not NodeCondition.LOST for task in live

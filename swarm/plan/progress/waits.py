@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.model.ids import RevisionNumber
+from swarm.model.image import format_image_name
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import RestartCondition, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
+from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.restart import describe_restart_delay, get_end_time
@@ -36,6 +38,11 @@ def _record_wait_reason(ctx: ServiceContext, task: Task, waits: dict[str, None])
         waits[f"{format_slot_name(ctx, task)} {due}"] = None
     elif task.wait_text:
         waits[task.wait_text] = None
+    elif (request := find_unanswered_request(task)) is not None and request.id == ctx.prefetch_id:
+        result = task.status.prefetch
+        delay = f": {result.error}" if result is not None and result.id == request.id and result.error else ""
+        node = format_node_name(ctx.view, task.node_id)
+        waits[f"pulling {format_image_name(request.image)} on {node} before the old task stops{delay}"] = None
     elif needs := _describe_startup_delay(ctx, task):
         state = task.status.state.name.lower()
         waits[f"{state} on {format_node_name(ctx.view, task.node_id)}: {needs}"] = None

@@ -17,17 +17,19 @@ from swarm.model.canonical_form import normalize_spread_label
 from swarm.model.changes import Create, Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
+from swarm.model.image import abbreviate_image
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.process_limits import LIMIT_PLUGIN_TYPE, PROCESS_RUNTIME_KIND, list_cgroup_controllers
 from swarm.model.published_ports import list_host_ports, list_ingress_ports
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.rules.validate import find_spec_problems
-from swarm.model.specs import Global, Replicated, ServiceSpec, StartCondition
+from swarm.model.specs import ContainerSpec, Global, Replicated, ServiceSpec, StartCondition
 from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.plan.cron.planner import start_manual_run
+from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
@@ -230,7 +232,13 @@ def create_service(
     service = allocate_vip_numbers(view, service)
     check_virtual_ip_capacity(view, service)
     revision = Revision(
-        id, RevisionNumber(1), spec, created_at=now, author=author, note=format_revision_note("created", message)
+        id,
+        RevisionNumber(1),
+        spec,
+        created_at=now,
+        author=author,
+        note=format_revision_note("created", message),
+        has_cluster_image=has_cluster_image(view, spec),
     )
     return id, (Create(service), Create(revision))
 
@@ -299,6 +307,14 @@ def rollback_service(
         raise SwarmError(
             ErrorCode.NOT_FOUND,
             f"service {service.spec.name} has no revision {number}; the stored revisions are {stored_revisions}",
+        )
+    runtime = revision.spec.task.runtime
+    if isinstance(runtime, ContainerSpec) and is_image_lost(view, runtime.image):
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            f"cannot roll back {service.spec.name} to revision {number}: no node has image "
+            f"{abbreviate_image(runtime.image)} anymore",
+            {"hint": f"rebuild that version, then run `swarm svc update {service.spec.name} --image IMAGE`"},
         )
     status = None
     if not is_job(revision.spec):

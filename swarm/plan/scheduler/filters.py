@@ -243,6 +243,12 @@ def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replica
     return tuple(name for name, passed in checks.items() if not passed)
 
 
+def has_required_platform(requirements: NodeRequirements, node: Node) -> bool:
+    """Return True if the node has one of the required platforms, or if none is required."""
+    actual = node.description.platform
+    return not requirements.platforms or any(_has_platform(platform, actual) for platform in requirements.platforms)
+
+
 def _has_platform(requested: Platform, actual: Platform) -> bool:
     """Return True if the node's platform matches the requested one.
 

@@ -18,6 +18,7 @@ from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.memory import AffinityScan, PendingGroup
 from swarm.plan.scheduler.place import GroupPlacer
 from swarm.plan.scheduler.pools import GroupNodeCounts, NodePool
+from swarm.plan.scheduler.prefetched import place_on_prefetching_nodes
 from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import get_network_owner, has_node_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
@@ -38,11 +39,14 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
     """
     view, memory = scheduler_run.view, scheduler_run.memory
     revision = view.revision(group.service_id, group.revision)
-    if revision is None or view.service(group.service_id) is None:
+    service = view.service(group.service_id)
+    if revision is None or service is None:
         memory.forget(key)
         return True
     if has_node_affinity(view, revision.spec):
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
+    if service.update_status is not None and place_on_prefetching_nodes(scheduler_run, group, revision.spec):
+        return False
     demand = memory.get_demand(revision.spec, view)
     candidates = _get_candidate_pool(scheduler_run, key, group, demand)
     if candidates is None:

@@ -124,7 +124,9 @@ class SchedulerMemory:
         self.preassigned: dict[TaskId, None] = {}
         """The new tasks that are preassigned to a node, in order. They are planned before any group."""
         self.waiting: dict[NodeId, dict[TaskId, None]] = {}
-        """The preassigned tasks that do not fit their node, or whose node is unknown, by node."""
+        """The preassigned tasks that do not fit their node, or whose node is unknown, by node. An update step also waits
+        here for its predecessor to release the node that has pulled its image.
+        """
         self.stopped: dict[TaskId, None] = {}
         """The tasks that were asked to stop before they were placed."""
         self.in_flight: dict[TaskId, NodeId] = {}

@@ -107,9 +107,13 @@ def _schedule_pending_work(scheduler_run: SchedulerRun) -> None:
     for id in list(islice(memory.preassigned, scheduler_run.changes_left)):
         del memory.preassigned[id]
         task = scheduler_run.view.task(id)
-        if task is not None and not is_no_longer_pending(task):
+        if task is None or is_no_longer_pending(task):
+            continue
+        if task.node_id:
             with working_on(task.service_id):
                 scheduler_run.confirm(task)
+        else:  # the task waited for its predecessor to release a node (see `prefetched.py`)
+            memory.enqueue(memory.add(task))
     # Preassigned tasks can run on only one node, so no group may use up capacity before all of them are handled.
     if memory.preassigned:
         return

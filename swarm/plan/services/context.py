@@ -18,6 +18,7 @@ from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.prefetch import PrefetchState, make_update_prefetch_id
 from swarm.model.specs import ContainerSpec, GlobalJob, Placement, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
@@ -29,10 +30,13 @@ from swarm.model.states import (
 )
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.versions import PREFETCH_VERSION
+from swarm.plan.images.prefetch import get_prefetch_result
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.services.keys import SlotId, make_slot_key
+from swarm.plan.volumes.directories import do_managers_support_version
 from swarm.plan.volumes.placement import is_stopped_by_aborted_move
 
 DEFAULT_HEARTBEAT_S = 5.0
@@ -118,6 +122,7 @@ class ServiceContext:
     _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
     _need: NodeRequirements | None = field(default=None, init=False)
+    _can_store_prefetches: bool | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.view, self.now = self.draft.view, self.draft.now
@@ -154,6 +159,23 @@ class ServiceContext:
         if self._need is None:
             self._need = build_requirements(self.spec, self.view.networks)
         return self._need
+
+    @property
+    def can_store_prefetches(self) -> bool:
+        """Whether all managers can store a request to pull an image in advance."""
+        if self._can_store_prefetches is None:
+            self._can_store_prefetches = do_managers_support_version(self.view, PREFETCH_VERSION)
+        return self._can_store_prefetches
+
+    @property
+    def prefetch_id(self) -> str:
+        """The ID of the requests to pull the image of the current revision."""
+        return make_update_prefetch_id(self.service.revision)
+
+    def get_prefetch_state(self, task: Task) -> PrefetchState | None:
+        """Return how far a running task's node is with pulling the current revision's image, or None if it was not asked."""
+        result = get_prefetch_result(task, self.prefetch_id) if task.prefetch is not None and task.is_up else None
+        return None if result is None else result.state
 
     def plan_again(self, slot_id: SlotId) -> None:
         """Schedule a slot, or a pseudo-slot such as `ALL`, to be planned in the next call."""

@@ -10,7 +10,12 @@ from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.slots import Slot, find_abandoned_task
-from swarm.plan.services.successor import SlotRepair, get_inherited_restarts, make_task_creation_change
+from swarm.plan.services.successor import (
+    SlotRepair,
+    choose_replacement_revision,
+    get_inherited_restarts,
+    make_task_creation_change,
+)
 from swarm.plan.volumes.placement import is_on_sole_primary
 
 
@@ -82,14 +87,17 @@ def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *
     reason = make_task_reason(code, f"replaces {shorten_id(task.id)}: {where}", task)
     if is_marked_for_rebalance(task):  # SURPLUS would mark the new task for moving too
         reason = evolve(reason, code=ReasonCode.PLACED, made=reason.text)
+    revision = choose_replacement_revision(ctx, task)
+    keeps_delay = task.desired is TaskState.READY and (revision == task.revision or ctx.is_clean(task))
     new = make_task_creation_change(
         ctx,
         slot,
         reason,
         stopping=(task,) if stop_immediately else (),
-        start_after=ctx.get_start_time(task) if task.desired is TaskState.READY else NEVER,
+        start_after=ctx.get_start_time(task) if keeps_delay else NEVER,
         origin=TaskOrigin.LOSS if code is ReasonCode.NODE_DOWN else TaskOrigin.DRAIN,
         restarts=get_inherited_restarts(ctx, task),
+        revision=revision,
     )
     repair.changes.append(new)
     if stop_immediately:

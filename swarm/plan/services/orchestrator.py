@@ -158,6 +158,7 @@ class Orchestrator(ABC):
                 or (after.desired is not before.desired and TaskState.COMPLETE < after.desired < TaskState.REMOVE)
                 or (after.node_id != before.node_id and after.node_id in memory.unwell)
                 or (state <= TaskState.PENDING and after.status.error != before.status.error)
+                or after.status.prefetch != before.status.prefetch
                 or is_marked_for_rebalance(after) is not is_marked_for_rebalance(before)
             )
         return (make_slot_key(after.service_id, get_slot_id(after)),) if is_relevant else ()

@@ -12,12 +12,13 @@ A new task never starts alongside one that was asked to stop, unless that task i
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.prefetch import PrefetchState
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState, UpdateOrder
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
@@ -32,6 +33,7 @@ from swarm.plan.services.restart import (
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import (
     SlotRepair,
+    choose_replacement_revision,
     get_inherited_restarts,
     make_task_creation_change,
     promote_task,
@@ -127,23 +129,33 @@ def defer_replacement_for_restart_delay(ctx: ServiceContext, slot: Slot, ended_t
     """
     if ended_task.desired is not TaskState.READY or ctx.get_start_time(ended_task) <= ctx.now:
         return False
+    if _is_spec_changing(ctx, ended_task):
+        return False
     ctx.draft.wake_at(slot.key, ended_task.start_after)
     return True
+
+
+def _is_spec_changing(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task's replacement will have a different spec. It then owes nothing to the task's failures, and
+    inherits no restart delay.
+    """
+    return not ctx.is_job and not ctx.is_clean(task) and choose_replacement_revision(ctx, task) != task.revision
 
 
 def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> bool:
     """Replace a terminated task if its restart policy allows, otherwise give up on its slot. Return True if it is replaced."""
     policy = ctx.spec_of(task).task.restart
     lost = task.status.state in NODE_LOSS_STATES
+    revision = choose_replacement_revision(ctx, task)
     decision = RestartDecision(True)  # a task lost with its node uses no attempt, so only the condition none applies
     if not lost or policy.condition is RestartCondition.NONE:
-        decision = evaluate_restart(task, policy, slot.tasks, ctx.service.revision, is_job_task=ctx.is_job)
+        decision = evaluate_restart(task, policy, slot.tasks, revision, is_job_task=ctx.is_job)
     termination = describe_termination(task)
     if not decision.restart:
         repair.stop(task, ReasonCode.NOT_RESTARTED, f"{termination} and is not restarted: {decision.text}")
         repair.given_up = repair.given_up or task
         return False
-    at_once = lost or ctx.get_task_node_condition(task) is NodeCondition.DRAINED
+    at_once = lost or _is_spec_changing(ctx, task) or ctx.get_task_node_condition(task) is NodeCondition.DRAINED
     delay_s = 0.0 if at_once else compute_restart_delay_s(task, policy)
     text = f"replaces {shorten_id(task.id)}, which {termination}"
     text += f"; starts after {delay_s:g} s" if delay_s else ""
@@ -153,9 +165,8 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         slot,
         make_task_reason(ReasonCode.NODE_DOWN if lost else ReasonCode.RESTARTED, text, task),
         origin=TaskOrigin.LOSS if lost else TaskOrigin.RESTART,
-        restarts=get_inherited_restarts(ctx, task)
-        if lost
-        else compute_restart_count(task, ctx.service.revision, policy),
+        restarts=get_inherited_restarts(ctx, task) if lost else compute_restart_count(task, revision, policy),
+        revision=revision,
         start_after=Instant(ctx.now + delay_s) if delay_s else NEVER,
     )
     repair.stop(task, ReasonCode.RESTARTED, f"{termination}; {shorten_id(new.object.id)} replaces it")
@@ -222,18 +233,19 @@ def _drop_needless_replacements(
     return [task for task in usable_tasks if task not in needless]
 
 
-def is_update_attempted(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
+def is_update_attempted(ctx: ServiceContext, tasks: Collection[Task]) -> bool:
     """Return True if an update to the current revision has already replaced the slot's task.
 
     The evidence is either the task that the update created, or a task that was restarted under the current revision.
-    The restarted task stays in the task history for longer.
+    The restarted task stays in the task history for longer. A slot whose node could not pull the image is tried again
+    if a later pull succeeds.
     """
     return any(
         task.origin in (TaskOrigin.UPDATE, TaskOrigin.RESTART)
         and task.revision == ctx.service.revision
         and not _was_stopped_without_failure(task)
         for task in tasks
-    )
+    ) and not any(ctx.get_prefetch_state(task) is PrefetchState.PULLED for task in tasks)
 
 
 def _was_stopped_without_failure(task: Task) -> bool:

@@ -24,6 +24,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
+from swarm.plan.images.holders import has_cluster_image
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
@@ -120,7 +121,8 @@ def build_next_revision(
         due_after=service.due_after if spec.schedule == service.spec.schedule else now,
     )
     changed = allocate_vip_numbers(view, changed)
-    return Update(changed), Create(Revision(service.id, number, spec, created_at=now, author=author, note=note))
+    revision = Revision(service.id, number, spec, now, author, note, has_cluster_image=has_cluster_image(view, spec))
+    return Update(changed), Create(revision)
 
 
 def _is_awaiting_manual_run(job: Service) -> bool:

@@ -15,9 +15,10 @@ from swarm.model.changes import Change
 from swarm.model.objects import Task
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import FULL_RESCAN_SLOT, RESUME_SLOT, SERVICE_ITSELF_SLOT, SlotId
+from swarm.plan.services.readiness import find_failed_prefetch, reject_update_step
 from swarm.plan.services.repair import compute_repair, is_update_attempted
 from swarm.plan.services.slots import Slot, is_slot_serving
-from swarm.plan.services.successor import SlotRepair
+from swarm.plan.services.successor import SlotRepair, choose_replacement_revision
 from swarm.plan.services.update import (
     Rollout,
     SlotNeed,
@@ -51,13 +52,17 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
     draft, under_way = ctx.draft, ctx.is_updating
     touched: set[str] = set()
     ended: list[Task] = []
+    is_image_missing = False
     transaction: list[Change] = []
     for position, slot in enumerate(slots):
         if draft.changes_left <= 0:
             if is_full_scan:  # requeue individually, since repeated full scans would take quadratic time
                 draft.again.update((remaining.key, None) for remaining in slots[position:])
             break
-        slot_repair = _replace_outdated_pending_task(ctx, slot) or compute_repair(ctx, slot)
+        slot_repair = (
+            _replace_outdated_pending_task(ctx, slot) or _record_failed_pull(ctx, slot) or compute_repair(ctx, slot)
+        )
+        is_image_missing |= slot_repair.is_image_missing
         if slot_repair.changes:
             draft.changes_left -= 1
             touched.add(slot.key)
@@ -70,13 +75,17 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
         else:
             draft.add(*slot_repair.changes)
     if draft.changes_left > 0:
-        step = plan_update(ctx, rollout, slots, ended, touched, is_full_scan=is_full_scan)
+        step = plan_update(
+            ctx, rollout, slots, ended, touched, is_full_scan=is_full_scan, is_image_missing=is_image_missing
+        )
         transaction += step.changes
         begun = _start_update_steps(ctx, rollout, step, transaction)
     else:
         # The budget is spent, so no new step starts. The terminations handled here must still be counted now, because
         # they will not be seen again.
-        transaction += plan_update(ctx, Rollout(rollout.slot_at), [], ended, touched, is_full_scan=False).changes
+        transaction += plan_update(
+            ctx, Rollout(rollout.slot_at), [], ended, touched, is_full_scan=False, is_image_missing=is_image_missing
+        ).changes
         ctx.plan_again(FULL_RESCAN_SLOT if is_full_scan else SERVICE_ITSELF_SLOT)
         # Repaired slots return through their keys; the others wait for the next examination.
         step, begun = UpdateStep(later=[slot for slot in slots if slot.key not in touched]), []
@@ -144,7 +153,15 @@ def _replace_outdated_pending_task(ctx: ServiceContext, slot: Slot) -> SlotRepai
     """
     if ctx.is_halted or not is_unplaced_slot(slot.live) or not is_slot_dirty(ctx, slot):
         return None
+    if choose_replacement_revision(ctx, slot.live[0]) != ctx.service.revision:
+        return None  # the old task may still find a node, whereas the new one cannot start
     return SlotRepair(replace_slot(ctx, slot))
+
+
+def _record_failed_pull(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
+    """Fail the slot's update step, once, if its node could not pull the new image."""
+    old = find_failed_prefetch(ctx, slot.tasks) if ctx.is_updating else None
+    return reject_update_step(ctx, slot, old) if old is not None and _needs_update(ctx, slot) else None
 
 
 def _needs_update(ctx: ServiceContext, slot: Slot) -> bool:

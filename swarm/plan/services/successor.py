@@ -7,11 +7,13 @@ from collections.abc import Iterable
 from attrs import define, field
 
 from swarm.model.changes import Advance, Change, Create
-from swarm.model.ids import Instant, TaskId
+from swarm.model.ids import Instant, RevisionNumber, TaskId
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import TaskOrigin, TaskState
+from swarm.model.store.references import find_missing_references
+from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.keys import list_slot_tasks
@@ -30,6 +32,8 @@ class SlotRepair:
     ended: list[Task] = field(factory=list)
     given_up: Task | None = None
     """The newest terminated task that will not be restarted."""
+    is_image_missing: bool = False
+    """Whether the changes record that the slot's node could not pull the update's image."""
 
     def stop(self, task: Task, code: ReasonCode, text: str) -> None:
         """Add a change that asks the task to stop."""
@@ -51,14 +55,17 @@ def make_task_creation_change(
     start_after: Instant = NEVER,
     origin: TaskOrigin = TaskOrigin.CREATED,
     restarts: int = 0,
+    revision: RevisionNumber | None = None,
 ) -> Create:
-    """Return the change that creates a task of the current revision.
+    """Return the change that creates a task of `revision`, which defaults to the current revision.
 
     The task's desired state is READY while it must wait for a delay or for other tasks to stop. `stopping` lists the
     tasks that the same plan stops. Committing a new task does not by itself trigger replanning, so this function also
     schedules the wakeup at which the slot is reexamined.
     """
     service, now = ctx.service, ctx.now
+    stored = None if revision is None else ctx.view.revision(service.id, revision)
+    number, spec = (service.revision, ctx.spec) if stored is None else (stored.number, stored.spec)
     blockers = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]
     blockers += [task for task in stopping if must_wait_for_stop(ctx, task)]
     if start_after > now:
@@ -73,7 +80,7 @@ def make_task_creation_change(
     task = Task(
         TaskId(ctx.draft.ids.new()),
         service.id,
-        service.revision,
+        number,
         Number(slot.number),
         node_id=slot.node,
         desired=TaskState.READY if blockers or start_after > now else ctx.goal,
@@ -83,9 +90,24 @@ def make_task_creation_change(
         origin=origin,
         restarts=restarts,
         start_after=start_after,
-        waits_for=", ".join([needed.service for needed in ctx.spec.after]),
+        waits_for=", ".join([needed.service for needed in spec.after]),
     )
     return Create(task)
+
+
+def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumber:
+    """Return the revision of the task that replaces `task` after a failure or a move.
+
+    This is normally the current revision. If that revision is known not to start, because the update is waiting for a
+    dependency or could not pull its image, the task's own revision keeps the slot serving.
+    """
+    status, spec = ctx.service.update_status, ctx.spec_of(task)
+    if status is None or not (status.waits_for or status.is_image_missing) or ctx.is_clean(task):
+        return ctx.service.revision
+    # The old revision must not use a secret that was removed, or bring back an option that an admin has taken away.
+    if find_missing_references(ctx.view, spec.task) or find_revoked_option(ctx.view, ctx.spec, spec):
+        return ctx.service.revision
+    return task.revision
 
 
 def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> None:
@@ -114,4 +136,4 @@ def schedule_loss_wakeup(ctx: ServiceContext, slot: Slot, task: Task) -> None:
 
 def get_inherited_restarts(ctx: ServiceContext, task: Task) -> int:
     """Return the restart count that a moved task passes on to its replacement."""
-    return task.restarts if task.revision == ctx.service.revision else 0
+    return task.restarts if task.revision == choose_replacement_revision(ctx, task) else 0

@@ -35,6 +35,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
+from swarm.plan.services.readiness import await_image, describe_unmet_dependencies, find_failed_prefetch
 from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
 from swarm.plan.services.restart import describe_termination, get_end_time
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec
@@ -138,13 +139,14 @@ def plan_update(
     changed_slot_keys: set[str],
     *,
     is_full_scan: bool,
+    is_image_missing: bool = False,
 ) -> UpdateStep:
     """Compute the next step of a rolling update.
 
     `slots` holds the slots that may need attention, and `rollout` tracks all other slots. `ended_tasks` lists the tasks
     whose termination this plan handles, and `changed_slot_keys` holds the keys of the slots that this plan already
     changes. The update is declared complete only if `is_full_scan` is true, because otherwise `slots` may not cover the
-    whole service.
+    whole service. `is_image_missing` means that one of `ended_tasks` records a failed pull.
     """
     status = ctx.service.update_status or UpdateStatus()
     if status.state in PAUSED_UPDATE_STATES:
@@ -172,12 +174,16 @@ def plan_update(
     after = status if under_way else _make_started_status(ctx, dirty)
     if after.total == 0 and dirty:
         after = evolve(after, total=dirty)
+    if is_image_missing:
+        after = evolve(after, is_image_missing=True)
     failures = _find_failed_update_tasks(ctx, ended_tasks, config) if under_way else []
     if failures:
         after = evolve(after, failed=after.failed + len(failures))
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
             return UpdateStep(changes=_apply_failure_action(ctx, after, failures[0], config.failure_action))
     allowance = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
+    if dirty and allowance and (waits_for := describe_unmet_dependencies(ctx)):
+        after, allowance = evolve(after, waits_for=waits_for), 0
     step = UpdateStep(
         pending[:allowance], pending[allowance:], min(len(rollout.waiting), max(0, allowance - len(pending)))
     )
@@ -199,7 +205,8 @@ def plan_update(
 def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
     """Return the changes that replace an outdated slot's task, using the spec's update order (start-first or stop-first).
 
-    The new task counts as a step of the update, unless the old task was never assigned to a node.
+    The new task counts as a step of the update, unless the old task was never assigned to a node. If the old task must
+    stop first and its node lacks the new image, the changes only request the image (see `readiness.py`).
     """
     running = [task for task in slot.live if task.status.state is TaskState.RUNNING]
     # An at-most-one task must never overlap with its replacement, so it is always updated stop-first.
@@ -208,6 +215,8 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
     )
     kept_task = select_task_to_keep(running) if starts_first else None
     leaving = [task for task in slot.live if task is not kept_task]
+    if (requests := await_image(ctx, leaving)) is not None:
+        return requests
     code, word = (ReasonCode.ROLLED_BACK, "rollback") if ctx.rolling_back else (ReasonCode.UPDATED, "update")
     old = slot.newest
     text = f"{word} to revision {ctx.service.revision}"
@@ -260,6 +269,7 @@ def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateS
         status,
         state=UpdateState.ROLLBACK_COMPLETED if back else UpdateState.COMPLETED,
         completed_at=ctx.now,
+        waits_for="",
         message=f"{'rollback' if back else 'update'} completed",
     )
 
@@ -292,6 +302,7 @@ def _apply_failure_action(
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
+        waits_for="",
         message=f"{'rollback' if back else 'update'} paused: {failure_text}",
     )
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)
@@ -339,4 +350,4 @@ def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
         )
         return SlotNeed.EXAMINE if busy else SlotNeed.NOTHING
     is_other = ctx.is_halted or is_update_attempted(ctx, tasks) or is_unplaced_slot((task,))
-    return SlotNeed.EXAMINE if is_other else SlotNeed.UPDATE_LATER
+    return SlotNeed.EXAMINE if is_other or find_failed_prefetch(ctx, (task,)) else SlotNeed.UPDATE_LATER

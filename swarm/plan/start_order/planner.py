@@ -4,6 +4,9 @@ is updated.
 Every task of a service with `after` is created with `waits_for` set, which holds it in READY on its node. This planner
 checks the dependencies when the task is READY, so they apply at the time of each start, and then clears the field for
 good. Running tasks are therefore never affected, and a new leader finds everything it needs in the store.
+
+An update replaces no task while the new spec's dependencies are unmet (see `plan/services/readiness.py`). This planner
+keeps `update_status.waits_for` current, and clearing that field resumes the update.
 """
 
 from __future__ import annotations
@@ -12,12 +15,12 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Advance, Change
+from swarm.model.changes import Advance, Change, Update
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, RevisionNumber, ServiceId
 from swarm.model.objects import NEVER, Node, Service, Task, TaskStatus
-from swarm.model.specs import Dependency
-from swarm.model.states import PAUSED_UPDATE_STATES, TaskState, UpdateState
+from swarm.model.specs import Dependency, ServiceSpec
+from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, RestartCondition, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
@@ -161,8 +164,8 @@ def _get_node_presence(node: Node) -> object:
     return node.status.state, node.description.silent, node.spec.availability
 
 
-def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: DependencyChecker) -> Iterable[Advance]:
-    """Yield the changes for the service's waiting tasks, and subscribe the service to their dependencies."""
+def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: DependencyChecker) -> Iterable[Change]:
+    """Yield the changes for the service's waiting tasks and update, and subscribe the service to their dependencies."""
     view = checker.view
     blockers: dict[RevisionNumber, StartBlocker] = {}
     dependencies: list[Dependency] = []
@@ -172,11 +175,30 @@ def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: D
         if task.revision not in blockers:
             # Changing a job's dependencies starts no new run, so the change must apply to the tasks that are waiting.
             spec = service.spec if is_job(service.spec) else view.spec_of(task) or service.spec
-            blockers[task.revision] = checker.find_blocker(spec)
+            blocker = checker.find_service_blocker(service, spec)
+            blockers[task.revision] = blocker if _fails_with_dependency(spec) else evolve(blocker, failure="")
             dependencies += spec.after
         if change := _advance_waiting_task(task, blockers[task.revision], checker.now):
             yield change
+    status = service.update_status
+    if status is not None and status.state in ACTIVE_UPDATE_STATES and (service.spec.after or status.waits_for):
+        dependencies += service.spec.after
+        waits_for = checker.find_service_blocker(service, service.spec).waits_for
+        if waits_for != status.waits_for:
+            yield Update(evolve(service, update_status=evolve(status, waits_for=waits_for)))
     memory.waiting.replace(service.id, dependencies)
+
+
+def _fails_with_dependency(spec: ServiceSpec) -> bool:
+    """Return True if a task fails when a job that it waits for has failed.
+
+    Only the tasks of a job whose run is meant to end do so. Any other task would just be restarted, with a growing
+    delay, so it keeps waiting and starts as soon as the job has been repaired.
+    """
+    restart = spec.task.restart
+    return is_job(spec) and (
+        spec.schedule is not None or restart.condition is RestartCondition.NONE or restart.max_attempts > 0
+    )
 
 
 def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Advance | None:

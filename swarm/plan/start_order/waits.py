@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from attrs import define, field, frozen
 
+from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service, Task
@@ -43,6 +44,8 @@ class StartBlocker:
     """A description of each unmet dependency, such as `db: 0 of 1 healthy`."""
     failure: str = ""
     """The reason why waiting is pointless, if a job that the service depends on has failed permanently."""
+    failed_job: str = ""
+    """The name of the job that `failure` refers to."""
 
 
 NO_START_BLOCKER = StartBlocker()
@@ -65,21 +68,51 @@ class DependencyChecker:
     changes.
     """
 
-    def find_blocker(self, spec: ServiceSpec) -> StartBlocker:
-        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`."""
-        blockers = [blocker for blocker in self._find_unmet_dependencies(spec).values() if blocker != NO_START_BLOCKER]
-        failure = next((blocker.failure for blocker in blockers if blocker.failure), "")
+    def find_service_blocker(self, service: Service, spec: ServiceSpec) -> StartBlocker:
+        """Return the reason why the service's tasks with this spec may not start yet, or `NO_START_BLOCKER`.
+
+        Once the jobs that a long-running service waits for have completed for a spec, they stay completed for it. The
+        old version of an application can therefore restart while the next migration is running or has failed.
+        """
+        blocker = self.find_blocker(spec)
+        if blocker == NO_START_BLOCKER or is_job(spec) or not self._has_passed_jobs(service, spec):
+            return blocker
+        return self.find_blocker(spec, has_passed_jobs=True)
+
+    def _has_passed_jobs(self, service: Service, spec: ServiceSpec) -> bool:
+        """Return True if a task with an equivalent spec has been allowed to start after the jobs that `spec` waits for."""
+        jobs = {needed.service for needed in spec.after if needed.condition is StartCondition.COMPLETED}
+        if not jobs:
+            return False
+        revisions = {
+            revision.number
+            for revision in self.view.revisions_of(service.id)
+            if jobs
+            <= {needed.service for needed in revision.spec.after if needed.condition is StartCondition.COMPLETED}
+            and has_equivalent_tasks(revision.spec, spec)
+        }
+        return any(task.revision in revisions and not task.waits_for for task in self.view.tasks_of_service(service.id))
+
+    def find_blocker(self, spec: ServiceSpec, *, has_passed_jobs: bool = False) -> StartBlocker:
+        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`. With `has_passed_jobs`,
+        a job that has been run again counts as completed, but its own dependencies still apply.
+        """
+        unmet = self._find_unmet_dependencies(spec, has_passed_jobs=has_passed_jobs)
+        blockers = [blocker for blocker in unmet.values() if blocker != NO_START_BLOCKER]
+        failed = next((blocker for blocker in blockers if blocker.failure), NO_START_BLOCKER)
         texts = list(dict.fromkeys(blocker.waits_for for blocker in blockers))
         if len(texts) > UNMET_DEPENDENCIES_LISTED_MAX:
             texts[UNMET_DEPENDENCIES_LISTED_MAX:] = ["and more"]
-        return StartBlocker("; ".join(texts), failure) if blockers else NO_START_BLOCKER
+        return StartBlocker("; ".join(texts), failed.failure, failed.failed_job) if blockers else NO_START_BLOCKER
 
     def list_unmet_dependencies(self, spec: ServiceSpec) -> list[Dependency]:
         """Return the service's direct dependencies that are not met."""
         unmet = self._find_unmet_dependencies(spec)
         return [needed for needed in spec.after if needed in unmet]
 
-    def _find_unmet_dependencies(self, spec: ServiceSpec) -> dict[Dependency, StartBlocker]:
+    def _find_unmet_dependencies(
+        self, spec: ServiceSpec, *, has_passed_jobs: bool = False
+    ) -> dict[Dependency, StartBlocker]:
         """Return the direct and inherited dependencies that are not met, in depth-first order.
 
         A service inherits the dependencies of any completed job that it depends on. For example, a completed migration
@@ -95,7 +128,7 @@ class DependencyChecker:
             needed = pending.pop()
             if needed in results:
                 continue
-            outcome = self._check_dependency(needed)
+            outcome = self._check_dependency(needed, has_passed_jobs)
             if isinstance(outcome, StartBlocker):
                 results[needed] = outcome
                 continue
@@ -112,10 +145,11 @@ class DependencyChecker:
             heirs = set(inherited_by.get(pending.pop(), ())) - unmet
             unmet |= heirs
             pending += heirs
-        self.jobs.satisfied.update(name for needed, name in completed.items() if needed not in unmet)
+        if not has_passed_jobs:  # that exemption applies to one spec only, so its results must not be cached
+            self.jobs.satisfied.update(name for needed, name in completed.items() if needed not in unmet)
         return {needed: result for needed, result in results.items() if needed in unmet}
 
-    def _check_dependency(self, dependency: Dependency) -> StartBlocker | Service:
+    def _check_dependency(self, dependency: Dependency, has_passed_jobs: bool) -> StartBlocker | Service:
         """Check one dependency, and return its `StartBlocker`.
 
         If the dependency is a completed job whose own dependencies still have to be checked, return the job's `Service`
@@ -133,7 +167,11 @@ class DependencyChecker:
         if dependency.condition is StartCondition.COMPLETED:
             if name.casefold() in self.jobs.satisfied:
                 return NO_START_BLOCKER
-            return self._check_job_run_completed(service) or service
+            return (
+                service
+                if has_passed_jobs and service.job_iteration
+                else self._check_job_run_completed(service) or service
+            )
         required = max(1, self._count_desired_tasks(service))
         running = self._count_healthy_tasks(self.view.tasks_of_service(service.id))
         if dependency.condition is StartCondition.STARTED:
@@ -152,11 +190,14 @@ class DependencyChecker:
         noted = next((run for run in service.runs if run.number == service.job_iteration + 1), JobRun(0))
         is_over = service.spec.schedule is not None or service.is_dormant  # the run gets no further tasks
         if noted.state is RunState.FAILED and is_over and not run.failure:
-            return StartBlocker(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}")
+            return StartBlocker(f"{name}: run {noted.number} failed", f"{name} failed: {noted.note}", name)
         if run.has_completed or (noted.state is RunState.COMPLETED and not self._has_tasks(service)):
             return None
-        return StartBlocker(
-            f"{name}: {run.done} of {max(1, run.total)} completed", run.failure and f"{name} {run.failure}"
+        counts = f"{name}: {run.done} of {max(1, run.total)} completed"
+        return (
+            StartBlocker(f"{counts}, and the run failed", f"{name} {run.failure}", name)
+            if run.failure
+            else StartBlocker(counts)
         )
 
     def _has_tasks(self, job: Service) -> bool:

@@ -102,7 +102,8 @@ def _apply_spec(dry_run: DryRun, existing_service: Service | None, spec: Service
         revision = Revision(service_id, number, spec, created_at=dry_run.now)
         dry_run.commit([(Create(Service(service_id, spec)), Create(revision))])
         return service_id
-    dry_run.commit([revise_service(dry_run.store, existing_service, spec, dry_run.now)])
+    # An update replaces nothing while a dependency is unmet. The preview shows what it does once they are all met.
+    dry_run.commit([revise_service(dry_run.store, existing_service, evolve(spec, after=()), dry_run.now)])
     return existing_service.id
 
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from attrs import evolve
+
 from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus
+from swarm.model.prefetch import PrefetchResult, PrefetchState
 from swarm.model.states import NodeState, TaskState
+from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.nodes.assignments import to_assigned_task
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.forecast import assume_node_reports
@@ -56,6 +60,8 @@ class SimulatedAgents:
         node = store.node(task.node_id) if task is not None and task.node_id else None
         if task is None or node is None or node.status.state is not NodeState.READY:
             return None
+        if (request := find_unanswered_request(task)) is not None:
+            return Advance(id, status=evolve(task.status, prefetch=PrefetchResult(request.id, PrefetchState.PULLED)))
         goal = _get_target_state(to_assigned_task(task))
         return None if goal is None else Advance(id, status=TaskStatus(goal, at=now, applied_at=now))
 

@@ -43,7 +43,7 @@ from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS
 from swarm.testing.checks.raft import RaftRules
 from swarm.testing.checks.senders import SenderRules
 from swarm.testing.checks.slots import SlotRules
-from swarm.testing.checks.updates import find_parallelism_violation
+from swarm.testing.checks.updates import EarlyStopChecker, find_parallelism_violation
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 
@@ -69,6 +69,7 @@ class Checkers:
     """Coverage counters: the number of times each noteworthy situation occurred."""
     latest_clock: Callable[[], float] = field(default=lambda: 0.0)
     """A function that returns the latest time shown by any host's wall clock."""
+    _early_stops: EarlyStopChecker = field(factory=EarlyStopChecker, init=False)
     _once_paused: set[TaskId] = field(factory=set, init=False)
     """The tasks of global services that were on a node while it was paused."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
@@ -236,6 +237,8 @@ class Checkers:
                 self.slots.record_node_change(event.before)
                 self._check_down_grace_period(event.before, event.after, term)
             self.senders.record_event(event)
+            if objection := self._early_stops.check_event(self.store, event):
+                self.fail(objection)
             for objection in self.files.check_event(self.store, event):
                 self.fail(objection)
             if isinstance(stored_object, Node) and stored_object.spec.availability is Availability.PAUSE:

@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TypeAlias
 
+from attrs import evolve
+
 from swarm.model.ids import NodeId
-from swarm.model.objects import Node, Service, Task
+from swarm.model.objects import Node, Service, Task, TaskStatus
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
@@ -112,9 +114,18 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
         return f"{summary}; some tasks share a slot"
     replaceable = [task for task in running if isinstance(service.spec.mode, Replicated) or task.node_id not in paused]
     outdated = [task.id for task in replaceable if _get_task_spec(store, task) != service.spec.task]
+    if outdated and _is_update_excused(service, replaceable[0], excuses):
+        return ""
     if outdated and (service.update_status is None or service.update_status.state.name in ("UPDATING", "COMPLETED")):
         return f"{len(outdated)} tasks still run an older revision"
     return ""
+
+
+def _is_update_excused(service: Service, task: Task, excuses: Collection[WaitExemption]) -> bool:
+    """Return True if the service's update waits for a dependency that would also hold back the successor of `task`."""
+    waits_for = "" if service.update_status is None else service.update_status.waits_for
+    successor = evolve(task, revision=service.revision, status=TaskStatus(TaskState.READY), waits_for=waits_for)
+    return bool(waits_for) and any(excuse(successor) for excuse in excuses)
 
 
 def _find_job_problem(

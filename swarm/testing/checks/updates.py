@@ -1,4 +1,5 @@
-"""Checks that an update replaces no more tasks at a time than its service's parallelism allows.
+"""Checks that an update replaces no more tasks at a time than its service's parallelism allows, and that it stops no
+healthy task before the successor can start.
 
 Each time a task of an update starts, the tasks in progress are counted from the store rather than taken from the
 orchestrator's memory. The check does not run when a task is created, since a plan may create it in one log entry and
@@ -10,10 +11,17 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from swarm.model.ids import TaskId
-from swarm.model.specs import UpdateConfig
+from attrs import define
+
+from swarm.model.events import Event
+from swarm.model.ids import ServiceId, TaskId
+from swarm.model.objects import Task
+from swarm.model.placement.constraints import compile_constraints
+from swarm.model.prefetch import PrefetchState
+from swarm.model.specs import ContainerSpec, ServiceSpec, StartCondition, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState, UpdateState
 from swarm.model.store.store import Store
+from swarm.model.versions import PREFETCH_VERSION
 from swarm.moved import add_released_names
 
 NODE_RETURN_LAG_S = 1.0
@@ -62,6 +70,78 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         f"an update of service {service.spec.name} is replacing {in_progress} tasks at a time, but its parallelism "
         f"is {config.parallelism}"
     )
+
+
+def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
+    """Return why the update had to keep `old_task` running when it created `step` to replace it, or "" if it did not.
+
+    `old_task` is the task as it was before it was asked to stop. Only conditions that cannot change between the decision
+    and its commit are checked, so a dependency counts as unmet only if none of its tasks has ever met it.
+    """
+    spec, old_spec = store.spec_of(step), store.spec_of(old_task)
+    if spec is None or old_spec is None or not old_task.is_up:
+        return ""
+    stopped = f"an update of service {spec.name} stopped healthy task {old_task.id}"
+    if _must_prefetch(store, old_task, old_spec, spec):
+        assert isinstance(spec.task.runtime, ContainerSpec)
+        request, result = old_task.prefetch, old_task.status.prefetch
+        is_requested = request is not None and request.image == spec.task.runtime.image
+        if not is_requested or result is None or result.state is not PrefetchState.PULLED:
+            return f"{stopped} before its node had image {spec.task.runtime.image}"
+    for needed in spec.after:
+        other = store.get_service_by_name(needed.service)
+        if (
+            other is not None
+            and other.created_at < step.created_at
+            and not _was_ever_met(store, other.id, needed.condition)
+        ):
+            return f"{stopped} before its dependency {needed.service} was met"
+    return ""
+
+
+def _must_prefetch(store: Store, old_task: Task, old_spec: ServiceSpec, spec: ServiceSpec) -> bool:
+    old, new, node = old_spec.task.runtime, spec.task.runtime, store.node(old_task.node_id)
+    return (
+        isinstance(old, ContainerSpec)
+        and isinstance(new, ContainerSpec)
+        and old.image != new.image
+        and node is not None
+        and node.status.state is NodeState.READY
+        and node.status.since < old_task.status.applied_at  # the node has not been away since the task last reported
+        and not spec.task.placement.platforms
+        and compile_constraints(spec.task.placement.constraints).matches(node)
+        and all(other.description.version >= PREFETCH_VERSION for other in store.nodes())
+    )
+
+
+def _was_ever_met(store: Store, service_id: ServiceId, condition: StartCondition) -> bool:
+    """Return False if the service's stored tasks prove that it has never met the condition."""
+    tasks = store.tasks_of_service(service_id)
+    if not tasks or any(task.origin is not TaskOrigin.CREATED or task.job_iteration for task in tasks):
+        return True  # earlier tasks may have been deleted
+    if condition is StartCondition.COMPLETED:
+        return any(task.status.state is TaskState.COMPLETE for task in tasks)
+    return any(task.status.state >= TaskState.RUNNING for task in tasks)
+
+
+@define
+class EarlyStopChecker:
+    """A checker that pairs each task that an update stops with the step that replaces it."""
+
+    _stopped: Task | None = None
+    """The healthy task that the latest event asked to stop, as it was before."""
+
+    def check_event(self, store: Store, event: Event) -> str:
+        """Return the violation that this event completes, or "" if there is none."""
+        before, after, stopped = event.before, event.after, self._stopped
+        self._stopped = None
+        if not isinstance(after, Task):
+            return ""
+        if isinstance(before, Task):
+            self._stopped = before if before.is_up and not after.is_live else None
+            return ""
+        is_step = after.origin is TaskOrigin.UPDATE and stopped is not None and stopped.service_id == after.service_id
+        return find_early_stop(store, stopped, after) if is_step and stopped and stopped.slot == after.slot else ""
 
 
 add_released_names(__name__)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection, Mapping
 
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
-from swarm.executors.capabilities import LoadBalancing, Networking
+from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages
 from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
@@ -101,6 +101,8 @@ class SimBalancingExecutor(SimNetworkedExecutor):
 
 class SimSharingExecutor(SimBalancingExecutor):
     """A `SimBalancingExecutor` that also shares its images with other nodes."""
+
+    prefetch_image = make_revocable_method(PrefetchesImages.prefetch_image)
 
     def __init__(self, inner: SharingExecutor, life: DaemonIncarnation) -> None:
         super().__init__(inner, inner, inner, life)

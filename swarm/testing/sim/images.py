@@ -186,10 +186,9 @@ class ImageSharingController(SimulatedContainerController):
 
     async def prepare(self) -> None:
         """Fetch the image from another node, if it was built in the cluster."""
-        runtime, cluster = self._workload.spec.task.runtime, self._executor.cluster
+        runtime = self._workload.spec.task.runtime
         assert isinstance(runtime, ContainerSpec), "expected a container spec; this executor runs only containers"
-        if extract_digest(runtime.image) and (cluster is None or await cluster.bring(runtime.image) is None):
-            raise ExecutorError(f"no node has image {runtime.image}")
+        await self._executor.prefetch_image(runtime.image, runtime.registry_auth)
         for hook in self._executor.hooks.before_prepare:
             await hook(self._executor.machine, self._workload)
         await super().prepare()
@@ -223,6 +222,11 @@ class SharingExecutor(SimulatedContainers):
     def use_images(self, images: ClusterImages) -> None:
         """Set the source of images that were built in the cluster. See `SharesImages`."""
         self.cluster = images
+
+    async def prefetch_image(self, image: str, registry_auth: str) -> None:
+        """Fetch the image from another node, if it was built in the cluster. See `PrefetchesImages`."""
+        if extract_digest(image) and (self.cluster is None or await self.cluster.bring(image) is None):
+            raise ExecutorError(f"no node has image {image}")
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
         """Return the node description, extended with the images that this node shares."""

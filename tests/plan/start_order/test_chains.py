@@ -48,9 +48,9 @@ def test_checks_grow_linearly_with_the_chain(condition: StartCondition, monkeypa
     checked: list[Dependency] = []
     check = DependencyChecker._check_dependency
 
-    def count(self: DependencyChecker, needed: Dependency) -> object:
+    def count(self: DependencyChecker, needed: Dependency, has_passed_jobs: bool) -> object:
         checked.append(needed)
-        return check(self, needed)
+        return check(self, needed, has_passed_jobs)
 
     monkeypatch.setattr(DependencyChecker, "_check_dependency", count)
     run_chain(10, condition)

@@ -150,5 +150,7 @@ def test_dependents_do_not_wait_for_the_next_run_of_a_paused_schedule(is_last: b
         step(world)
         world.run()
     assert runs(world) == [(RunState.FAILED, "node c was lost during the run")]
-    (task,) = world.tasks()
-    assert task.status.error == "a dependency cannot be met: fill failed: node c was lost during the run"
+    progress = service_progress(world.store, world.service().id, world.now)
+    assert (
+        progress.failed and progress.text == "a dependency cannot be met: fill failed: node c was lost during the run"
+    )

@@ -96,7 +96,7 @@ def test_service_waits_for_a_job_to_complete(mode: ServiceMode) -> None:
 
 
 @pytest.mark.parametrize("mode", [Replicated(2), Global(), ReplicatedJob(2, 2), GlobalJob()])
-def test_permanently_failed_job_fails_its_dependents(mode: ServiceMode) -> None:
+def test_permanently_failed_job_fails_dependent_jobs_and_holds_services(mode: ServiceMode) -> None:
     world = World("a b")
     world.broken.add("bad")
     world.create(spec_with_dependencies("web", Dependency("migrate", COMPLETED), mode=mode, restart=ONCE))
@@ -104,7 +104,11 @@ def test_permanently_failed_job_fails_its_dependents(mode: ServiceMode) -> None:
     world.run()
     found = {(task.status.state, task.status.error) for task in world.tasks()}
     text = "a dependency cannot be met: migrate failed (exit code 1)"
-    assert found == {(TaskState.FAILED, text)}
+    if isinstance(mode, ReplicatedJob | GlobalJob):
+        assert found == {(TaskState.FAILED, text)}
+    else:
+        progress = service_progress(world.store, world.service().id, world.now)
+        assert found == {(TaskState.READY, "")} and progress.failed and progress.text == text
 
 
 def test_successful_rerun_of_a_job_releases_its_dependents() -> None:
@@ -240,8 +244,9 @@ def test_update_also_waits_for_dependencies() -> None:
     world.run()
     world.declare(spec_with_dependencies("web", "db", replicas=2, version="2", update=UpdateConfig(monitor_s=1)))
     world.pass_time(100)
-    assert list_wait_reasons(world) == ["db: 0 of 1 running"]
-    assert len(world.running()) == 1, "the next step waits for this one"
+    status = world.service().update_status
+    assert status is not None and status.waits_for == "db: 0 of 1 running"
+    assert world.programs() == ["1", "1"], "no task stops before its successor can start"
     world.scale(1, "db")
     world.pass_time(100)
     assert world.programs() == ["2", "2"]
@@ -300,10 +305,10 @@ def test_task_of_an_earlier_revision_is_released_by_its_own_dependency() -> None
     world.run()
     world.declare(spec_with_dependencies("web", "cache", replicas=2, version="2"))
     world.run()
-    assert list_wait_reasons(world) == ["cache: there is no such service", "db: there is no such service"]
+    assert list_wait_reasons(world) == ["db: there is no such service"] * 2
     world.create(spec("db"))
     world.run()
-    assert world.programs() == ["1"]
+    assert world.programs() == ["1", "1"]
 
 
 def test_scheduled_job_is_not_triggered_by_a_followed_dependency() -> None:

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 
 import trio
-from attrs import define, frozen
+from attrs import define, evolve, frozen
 
 from swarm.actors.agent.reporter import StatusChanged
 from swarm.actors.agent.tasks.operations import (
@@ -24,12 +25,14 @@ from swarm.actors.agent.tasks.operations import (
     TaskOperations,
     compute_next_status,
 )
+from swarm.actors.agent.tasks.prefetch import prefetch_image
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.backoff import compute_backoff_delay_s
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
 from swarm.model.objects import TaskStatus
+from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
@@ -81,6 +84,13 @@ class SetDesiredState(Message):
 
 
 @frozen
+class PrefetchImage(Message):
+    """An instruction to pull the image of the task's successor, and to report the result in the task's status."""
+
+    request: PrefetchRequest
+
+
+@frozen
 class RemoveTask(Message):
     """An instruction to stop a task that is no longer assigned to this node, delete its resources, and then send
     `TaskRemoved`.
@@ -127,6 +137,7 @@ class TaskActor(Actor):
         crashes: int = 0,
         is_being_removed: bool = False,
         has_dependencies: bool = False,
+        prefetch: PrefetchRequest | None = None,
     ) -> None:
         """Initialize the supervisor. `has_dependencies` is true if the task depends on other services, which must be up
         before the managers let the task start.
@@ -141,6 +152,8 @@ class TaskActor(Actor):
         self._crashes = crashes
         self._is_being_removed = is_being_removed
         self._is_held = has_dependencies
+        self._prefetch = prefetch
+        self._prefetch_job: trio.CancelScope | None = None
         self._run: _ActiveOperation | None = None
         self._retries = 0
         self._is_waiting_for_volume = False
@@ -178,6 +191,7 @@ class TaskActor(Actor):
                 self.status, f"{self._fatal_error}; {MAY_STILL_RUN_MESSAGE}", self._ports.clock.now()
             )
         await self._advance_task()
+        self._restart_prefetch()
 
     # --- turns -----------------------------------------------------------------------------------------------------
     @handles(SetDesiredState)
@@ -186,6 +200,31 @@ class TaskActor(Actor):
         if message.desired > self.desired:
             self.desired = message.desired
             await self._advance_task()
+
+    @handles(PrefetchImage)
+    def handle_prefetch_image(self, message: PrefetchImage, turn: Turn[None]) -> None:
+        """Start pulling the image, and abandon any earlier request."""
+        self._prefetch = message.request
+        self._restart_prefetch()
+
+    def _restart_prefetch(self) -> None:
+        """Cancel the pull in progress, and start one for the current request if the task still needs it."""
+        if self._prefetch_job is not None:
+            self._prefetch_job.cancel()
+            self._prefetch_job = None
+        request = self._prefetch
+        if request is None or self.status.state.is_terminal:
+            return
+        if self.status.prefetch != PrefetchResult(request.id, PrefetchState.PULLED):
+            report = partial(self.call_in_turn, self._record_prefetch_result)
+            self._prefetch_job = self.job(prefetch_image, self._operations.executor, request, report, name="prefetch")
+
+    async def _record_prefetch_result(self, result: PrefetchResult) -> None:
+        if self.status.state.is_terminal:
+            self._restart_prefetch()  # only cancels the retries
+        elif self._prefetch is not None and result.id == self._prefetch.id and result != self.status.prefetch:
+            self.status = evolve(self.status, prefetch=result)
+            await self._report_status_if_changed()
 
     @handles(RemoveTask)
     async def handle_remove_task(self, message: RemoveTask, turn: Turn[None]) -> None:

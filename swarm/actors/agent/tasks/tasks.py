@@ -13,7 +13,13 @@ from attrs import define, evolve, field
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
 from swarm.actors.agent.tasks.csi_mounts import VolumeUse
 from swarm.actors.agent.tasks.operations import SupervisorDependencies
-from swarm.actors.agent.tasks.supervisor import SUPERVISOR_CRASHES_MAX, RemoveTask, SetDesiredState, TaskActor
+from swarm.actors.agent.tasks.supervisor import (
+    SUPERVISOR_CRASHES_MAX,
+    PrefetchImage,
+    RemoveTask,
+    SetDesiredState,
+    TaskActor,
+)
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus
@@ -218,6 +224,7 @@ class AgentTasks:
                 crashes=known_task.crashes,
                 is_being_removed=known_task.is_being_removed,
                 has_dependencies=bool(task.waits_for),
+                prefetch=task.prefetch,
             )
             return known_task.actor
 
@@ -284,10 +291,12 @@ class AgentTasks:
             # first that the task had finished.
             assert self.ports is not None, "the task scope must be open before a task is assigned"
             await self.ports.reporter.tell(StatusChanged(stored.task.id, existing.status))
-        before = existing.stored.task.desired
+        before = existing.stored.task
         existing.stored, existing.is_assigned = evolve(stored, status=existing.stored.status), True
-        if existing.ref is not None and stored.task.desired is not before:
+        if existing.ref is not None and stored.task.desired is not before.desired:
             await existing.ref.tell(SetDesiredState(stored.task.desired))
+        if existing.ref is not None and stored.task.prefetch is not None and stored.task.prefetch != before.prefetch:
+            await existing.ref.tell(PrefetchImage(stored.task.prefetch))
 
     async def _reject_unpersisted_task(self, stored: StoredTask) -> StoredTask:
         """Reject a new task that cannot be persisted, so that it is scheduled on another node."""

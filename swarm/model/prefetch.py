@@ -1,0 +1,45 @@
+"""Defines the request that a node pull an image in advance, and the node's answer.
+
+The request is stored in a running task, and the answer in that task's status. Both therefore travel with the task's
+assignment and reports, survive a leader change or a daemon restart, and are deleted with the task.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import field, frozen
+
+
+@frozen(weakref_slot=False)
+class PrefetchRequest:
+    """A request that a task's node pull an image, from another node or from its registry."""
+
+    id: str
+    """The identifier that the requester chose. A request with another ID replaces this one and pulls again."""
+    image: str
+    registry_auth: str = field(default="", repr=False)
+
+
+class PrefetchState(StrEnum):
+    """The state of a `PrefetchRequest`."""
+
+    PULLING = "pulling"
+    PULLED = "pulled"
+    FAILED = "failed"
+    """The pull failed. The node retries it a few times, so the state may still change to PULLED."""
+
+
+@frozen(weakref_slot=False)
+class PrefetchResult:
+    """A node's answer to the `PrefetchRequest` with the same ID."""
+
+    id: str
+    state: PrefetchState = PrefetchState.PULLING
+    error: str = ""
+    """The reason why the pull failed or is delayed."""
+
+
+def make_update_prefetch_id(revision: int) -> str:
+    """Return the ID of the requests that an update to this revision makes."""
+    return f"revision {revision}"

@@ -1,0 +1,59 @@
+"""Asks nodes to pull an image in advance, and reads their answers. Pure. See `model/prefetch.py`."""
+
+from __future__ import annotations
+
+from swarm.model.changes import Advance
+from swarm.model.objects import Task
+from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.model.versions import PREFETCH_VERSION
+from swarm.plan.scheduler.filters import has_required_platform
+from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
+from swarm.plan.volumes.directories import do_managers_support_version
+
+
+def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
+    """Return True if the node of `task` can be asked to pull the image of `spec`."""
+    return (
+        isinstance(spec.task.runtime, ContainerSpec)
+        and is_node_able_to_prefetch(view, task, build_requirements(spec, view.networks))
+        and do_managers_support_version(view, PREFETCH_VERSION)
+    )
+
+
+def is_node_able_to_prefetch(view: StoreView, task: Task, requirements: NodeRequirements) -> bool:
+    """Return True if the task is running on a reachable node that supports prefetching and is meant to run the image.
+
+    A failed pull on a node of another platform, or on one that the constraints exclude, would prove nothing.
+    """
+    node = view.node(task.node_id) if task.is_up else None
+    return (
+        node is not None
+        and not node.status.state.is_unreachable
+        and node.description.version >= PREFETCH_VERSION
+        and requirements.runtime in node.description.executors
+        and requirements.matcher.matches(node)
+        and has_required_platform(requirements, node)
+    )
+
+
+def request_prefetch(task: Task, spec: ServiceSpec, request_id: str) -> Advance:
+    """Return the change that asks the node of `task` to pull the image of `spec`."""
+    runtime = spec.task.runtime
+    assert isinstance(runtime, ContainerSpec), "only containers have images"
+    return Advance(task.id, prefetch=PrefetchRequest(request_id, runtime.image, runtime.registry_auth))
+
+
+def get_prefetch_result(task: Task, request_id: str) -> PrefetchResult | None:
+    """Return the state of the task's request with this ID, or None if the task has no such request."""
+    if task.prefetch is None or task.prefetch.id != request_id:
+        return None
+    result = task.status.prefetch
+    return result if result is not None and result.id == request_id else PrefetchResult(request_id)
+
+
+def find_unanswered_request(task: Task) -> PrefetchRequest | None:
+    """Return the running task's request if its node has reported neither success nor failure yet."""
+    result = None if task.prefetch is None or not task.is_up else get_prefetch_result(task, task.prefetch.id)
+    return task.prefetch if result is not None and result.state is PrefetchState.PULLING else None
