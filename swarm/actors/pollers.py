@@ -7,7 +7,7 @@ from collections import deque
 import trio
 from attrs import define, field
 
-from swarm.plan.networks.polls import POLL_DETECTION_REQUESTS, predict_next_poll_s
+from swarm.plan.networks.polls import POLL_INTERVAL_MAX_S, POLLS_KEPT, Poll, predict_applied_s
 
 POLLERS_MAX = 64
 """The maximum number of polling clients to track. A limit is needed because clients choose their own names."""
@@ -17,16 +17,16 @@ POLLERS_MAX = 64
 class PollingClientTracker:
     """A tracker for the clients that poll a node for the service list. Each node has one tracker."""
 
-    _reads: dict[str, deque[float]] = field(factory=dict)
-    """The times of each client's most recent polls, keyed by the name that the client reports."""
+    _reads: dict[str, deque[Poll]] = field(factory=dict)
+    """Each client's most recent polls, keyed by the name that the client reports."""
     _has_read: trio.Event = field(factory=trio.Event)
 
     def record_poll(self, client_name: str, began_s: float) -> None:
         """Record that a client polled the service list at time `began_s`. The client has therefore seen every change
         made before that time.
         """
-        reads = self._reads.pop(client_name, None) or deque(maxlen=POLL_DETECTION_REQUESTS)
-        reads.append(began_s)
+        reads = self._reads.pop(client_name, None) or deque(maxlen=POLLS_KEPT)
+        reads.append(Poll(began_s, trio.current_time()))
         # Reinserting keeps the dict ordered by last poll, so the least recently seen client is evicted first.
         self._reads[client_name] = reads
         if len(self._reads) > POLLERS_MAX:
@@ -34,10 +34,18 @@ class PollingClientTracker:
         self._has_read.set()
         self._has_read = trio.Event()
 
+    def extend_poll(self, client_name: str) -> None:
+        """Record that a client has listed tasks, which means that its latest poll is still in progress."""
+        reads, now_s = self._reads.get(client_name), trio.current_time()
+        if reads and now_s - reads[-1].began_s <= POLL_INTERVAL_MAX_S:
+            reads[-1] = Poll(reads[-1].began_s, now_s)
+
     async def wait_for_next_polls(self, since_s: float) -> None:
-        """Wait until every client has polled again after `since_s`, or is overdue and presumed to have exited."""
+        """Wait until every client has polled again after `since_s` and has had time to apply the result, or is overdue
+        and presumed to have exited.
+        """
         while True:
-            late = [predict_next_poll_s(reads) for reads in self._reads.values() if reads[-1] < since_s]
+            late = [predict_applied_s(reads, since_s) for reads in self._reads.values()]
             if max(late, default=0.0) <= trio.current_time():
                 return
             with trio.move_on_at(max(late)):

@@ -37,7 +37,7 @@ def update_under_load(nodes: Lab, traefik: str, refresh_s: str, options: Sequenc
     nodes.run("network", "create", "web")
     socket = nodes.cluster.directory / NODES[0] / "docker.sock"
     swarm = f"--providers.swarm.endpoint=unix://{socket} --providers.swarm.refreshSeconds={refresh_s}"
-    proxy = f"exec chroot /host {traefik} {swarm} --entrypoints.web.address=:80"
+    proxy = f"exec chroot /host {traefik} {swarm} --entrypoints.web.address=:80 --global.checknewversion=false"
     place = ("--publish", f"{PORT}:80", "--constraint", f"node.hostname=={NODES[0]}")
     nodes.run("svc", "create", "--name", "traefik", *place, *usual, "--", "sh", "-c", proxy)
     labels = [word for name, value in LABELS.items() for word in ("--label", f"{name}={value}")]

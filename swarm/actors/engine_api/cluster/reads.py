@@ -143,6 +143,7 @@ class ReadHandlers(ClusterHandlers):
         )
         desired = parse_enum_filter(filters, "desired-state", TASK_STATES_BY_NAME)
         directory = await self._load_index()
+        self._cluster.node.pollers.extend_poll(request.header("User-Agent"))
         nodes = {directory.find_node(name_or_id).id for name_or_id in filters.values.get("node", ())}
         tasks = [
             task
