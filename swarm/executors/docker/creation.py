@@ -32,6 +32,7 @@ from swarm.executors.docker.inspection import (
     get_container_root_ids,
 )
 from swarm.executors.docker.listings import ContainerLister
+from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
 from swarm.executors.docker.sidecars import SidecarTarget
 from swarm.executors.docker.stack_bridges import StackBridges
@@ -73,6 +74,7 @@ class ControllerDependencies:
     networks: DockerNetworks
     programs: ContainerExecRunner
     stack_bridges: StackBridges
+    log_limiter: LogLimiter
     labels: Mapping[str, str] = field(factory=dict)
     """The labels to set on every container. They let other nodes on this host identify the node that owns the container."""
     warnings: dict[TaskId, str] = field(factory=dict)
@@ -191,11 +193,9 @@ class TaskContainer:
             image_volumes = await self._engine.call(partial(fetch_image_volume_paths, image=source), is_read=True)
             config = add_inherited_volumes(config, inherited_volumes, image_volumes)
         await self._check_confinement(config, inherited_volumes.values())
-        # Pass raw Engine API JSON, since the SDK's keyword arguments lag behind the API.
-        create = methodcaller("create_container_from_config", config, self.name)
         try:
             async with self._services.stack_bridges.hold(get_stack_network_name(self._workload)):
-                response = await self._engine.call(create, failing_is_final=True)
+                response = await self._services.log_limiter.create_container(config, self._send_create_request)
             self.made = str(response["Id"])
             self._services.warnings[self._workload.task_id] = "; ".join(response.get("Warnings") or ())
         except EngineRefused as error:
@@ -208,6 +208,12 @@ class TaskContainer:
                 raise ExecutorError(
                     f"the name {self.name} is already in use by a container that does not belong to this task"
                 ) from None
+
+    async def _send_create_request(self, config: JsonObject) -> dict[str, Any]:
+        # Pass raw Engine API JSON, since the SDK's keyword arguments lag behind the API.
+        create = methodcaller("create_container_from_config", config, self.name)
+        response: dict[str, Any] = await self._engine.call(create, failing_is_final=True)
+        return response
 
     async def _check_confinement(self, config: JsonObject, inherited: Collection[str]) -> None:
         """Raise `ExecutorError` if the container's final configuration requires host privileges that were not granted

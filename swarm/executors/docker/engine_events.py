@@ -41,6 +41,8 @@ class ContainerChangeNotifier:
 
     def __init__(self) -> None:
         self._waiting: dict[TaskId, trio.Event] = {}
+        self.disconnects = 0
+        """The number of times that the event stream has ended. Each time, the engine may have restarted."""
 
     def subscribe(self, task_id: TaskId) -> trio.Event:
         """Return an event that is set when the task's container next changes. To avoid a race, subscribe first, then
@@ -121,6 +123,7 @@ class EngineEventWatcher:
             return
         finally:
             answer.interrupt()
+            self._changes.disconnects += 1
 
     def _read_events(self, stream: InterruptibleStream) -> None:
         """Read the stream until it ends or the canceled caller interrupts it. Runs in a worker thread."""

@@ -48,6 +48,7 @@ from swarm.executors.docker.listings import (
     has_inherited_task_labels,
     list_containers,
 )
+from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import ContainerLogReader, LogBuffer
 from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
 from swarm.executors.docker.stack_bridges import StackBridges
@@ -124,6 +125,7 @@ class DockerExecutor(LeaseGuardMixin):
             self._networks,
             self._programs,
             self._stack_bridges,
+            LogLimiter(engine, self._changes),
             labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
             state=state,
             api_socket=api_socket,
