@@ -38,6 +38,7 @@ from swarm.testing.checks.audit import check_audit_records
 from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_replicas
 from swarm.testing.checks.convergence import WaitExemption
 from swarm.testing.checks.files import FileRules
+from swarm.testing.checks.jobs import JobRules
 from swarm.testing.checks.networks import find_attachment_problem
 from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS  # released here
 from swarm.testing.checks.raft import RaftRules
@@ -81,6 +82,7 @@ class Checkers:
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
     files: FileRules = field(factory=FileRules)
+    jobs: JobRules = field(factory=JobRules, kw_only=True)
     excuses: list[WaitExemption] = field(factory=list, kw_only=True)
     """Predicates that allow a task to keep waiting in a converged cluster, for example because of a start order."""
     _requested: set[str] = field(factory=set, init=False)
@@ -141,6 +143,7 @@ class Checkers:
             self.fail(f"{host} {actor}: {objection}")
         if isinstance(name := getattr(message, "name", None), str):
             self._requested.add(name)
+        self.jobs.record_message(message)
         for listener in self.on_message:
             listener(message)
 
@@ -239,7 +242,7 @@ class Checkers:
             self.senders.record_event(event)
             if objection := self._early_stops.check_event(self.store, event):
                 self.fail(objection)
-            for objection in self.files.check_event(self.store, event):
+            for objection in (*self.files.check_event(self.store, event), *self.jobs.check_event(self.store, event)):
                 self.fail(objection)
             if isinstance(stored_object, Node) and stored_object.spec.availability is Availability.PAUSE:
                 self._once_paused.update(
@@ -400,6 +403,7 @@ class Checkers:
         self.raft = RaftRules(terms_led=self.raft.terms_led)
         self.slots.reset_after_restore(self.store)
         self.files.reset_after_restore(self.store)
+        self.jobs.reset_after_restore()
         self._touched = {self.store.version: list(self.store.dump())}
         for listener in self.on_restore:
             listener(index)

@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from attrs import evolve
 
+from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, TaskStatus
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, TaskSpec
@@ -133,6 +134,10 @@ def _find_job_problem(
 ) -> str:
     if service.is_dormant or (service.spec.schedule is not None and not service.last_execution):
         return f"{active_count} tasks are active although nobody has started a run" if active_count else ""
+    if any(
+        run.number == service.job_iteration + 1 and run.note.startswith(TIME_LIMIT_NOTE_PREFIX) for run in service.runs
+    ):
+        return f"{active_count} tasks are still active after the time limit" if active_count else ""
     completed = [
         task
         for task in store.tasks_of_service(service.id)

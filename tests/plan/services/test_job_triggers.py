@@ -25,7 +25,9 @@ from swarm.model.states import EndpointMode, TaskState
 from swarm.plan.cron import history
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.requests.services import create_service, update_service
+from swarm.plan.services import revise
 from swarm.plan.services.job_triggers import does_update_start_run
+from swarm.testing.checks.jobs import JobRules
 from tests.plan.cron.test_runs import HOUR, HOURLY, make_job_spec, states, world_with_job
 from tests.plan.world import CountingIds, World, service_progress
 
@@ -180,3 +182,14 @@ def test_removing_a_dependency_lets_the_waiting_run_proceed() -> None:
     world.declare(make_job_spec(None))
     world.run()
     assert states(world) == [RunState.COMPLETED]
+
+
+@pytest.mark.parametrize("bug", ["does_update_start_run", "_keep_iteration", None])
+def test_simulator_reports_a_run_that_nobody_asked_for(bug: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, rules, violations = world_with_job(), JobRules(), list[str]()
+    world.checks.append(lambda _, event: violations.extend(rules.check_event(world.store, event)))
+    if bug is not None:
+        monkeypatch.setattr(revise, bug, lambda _, job, *__, **___: job if bug == "_keep_iteration" else True)
+    world.declare(make_job_spec(None))
+    world.run()
+    assert bool(violations) is (bug is not None)

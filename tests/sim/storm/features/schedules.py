@@ -1,8 +1,11 @@
-"""Jobs that run every minute, with each overlap policy, and runs that an operator starts. No due time starts two runs."""
+"""Jobs that run every minute, with each overlap policy, runs that an operator starts, and time limits.
+
+No due time starts two runs.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from attrs import evolve
@@ -39,7 +42,16 @@ class Schedules(Feature):
         return evolve(spec, schedule=CronSchedule(EVERY_MINUTE, overlap=overlap, is_paused=self.draw.one_in(6)))
 
     def actions(self) -> Sequence[Action]:
-        return (self.start_run,)
+        return (self.start_run, self.change_without_run)
+
+    async def change_without_run(self) -> None:
+        """Make a change to a job that must not start a run. `JobRules` reports it if one starts."""
+        changes: list[Callable[[ServiceSpec], ServiceSpec]] = [
+            lambda spec: evolve(spec, schedule=None),
+            lambda spec: evolve(spec, labels={**spec.labels, "owner": self.draw.pick(["ops", "billing"])}),
+            lambda spec: evolve(spec, time_limit_s=self.draw.pick([None, 2.0, 20.0])),
+        ]
+        await self.story.update(self.pick_service(is_job).spec.name, self.draw.pick(changes))
 
     async def start_run(self) -> None:
         await self.story.ask(StartJobRun(self.pick_service(is_job).id))
