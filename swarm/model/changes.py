@@ -30,6 +30,8 @@ class Kind(StrEnum):
     SERVICE = "service"
     REVISION = "revision"
     TASK = "task"
+    FAILURE = "failure"
+    """Records of failed tasks, with their last output."""
     FILE = "file"
     """Secrets and configs."""
     NETWORK = "network"

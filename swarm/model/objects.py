@@ -23,6 +23,7 @@ from swarm.model.cluster_files import make_file_key as make_file_key
 from swarm.model.cluster_files import make_name_key as make_name_key
 from swarm.model.cluster_files import make_reference_key as make_reference_key
 from swarm.model.cron.runs import JobRun, RunState
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
@@ -436,6 +437,7 @@ StoreObject: TypeAlias = (
     | Service
     | Revision
     | Task
+    | TaskFailure
     | ClusterFile
     | Network
     | Volume

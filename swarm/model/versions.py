@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_prefix
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
+from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
@@ -104,6 +105,8 @@ ACCESS_CONTROL_VERSION = 8
 
 An older node runs confined tasks without checking them.
 """
+TASK_FAILURES_VERSION = 9
+"""The version that added the records of failed tasks. Older managers do not know these objects."""
 JOB_TIME_LIMIT_VERSION = 9
 """The version that added time limits for job runs. Only managers need to support it."""
 PREFETCH_VERSION = 9
@@ -285,6 +288,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 )
             if isinstance(change.object, Volume):
                 version = max(version, _compute_volume_version(change.object))
+            if isinstance(change.object, TaskFailure):
+                version = max(version, TASK_FAILURES_VERSION)
             if isinstance(change.object, CsiVolume):
                 version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Stack | Release | StackPart):

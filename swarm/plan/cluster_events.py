@@ -13,7 +13,7 @@ from attrs import evolve, field, frozen
 
 from swarm.model.audit import AuditRecord, AuditResult
 from swarm.model.changes import Kind
-from swarm.model.cron.runs import RunState
+from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, Version, is_id
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
@@ -27,7 +27,7 @@ from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS_AUTHOR = "managers"
 """The author of changes that no operator requested, such as an automatic rollback."""
-EVENT_KINDS = frozenset(Kind) - {Kind.REVISION, Kind.AUDIT, Kind.STACK, Kind.STACK_PART}
+EVENT_KINDS = frozenset(Kind) - {Kind.REVISION, Kind.FAILURE, Kind.AUDIT, Kind.STACK, Kind.STACK_PART}
 """The store tables whose changes can produce events. Revisions are reported as part of their service's events."""
 
 
@@ -116,6 +116,10 @@ class ClusterEvent:
     """The index of the Raft log entry that made the change, or 0 if unknown."""
     number: int = 0
     """The event's sequence number within its log entry."""
+    output: tuple[str, ...] = ()
+    """The last lines that a failed task wrote. Only `FollowEvents` sets it; the journal does not hold it."""
+    output_note: str = ""
+    """The reason why `output` is missing or incomplete, if it is."""
 
 
 def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Iterator[ClusterEvent]:
@@ -268,6 +272,9 @@ def _build_task_events(view: StoreView, change: Event, now: Instant) -> Iterator
     action = EventAction.EXEC if entered else TASK_ACTIONS.get(task.status.state)
     if action is None or (not entered and isinstance(before, Task) and before.status.state is task.status.state):
         return
+    text = _describe_task_action(task, action)
+    if action is EventAction.STOP and is_stopped_by_time_limit(task):
+        action = EventAction.FAIL
     revision, status = view.revision(task.service_id, task.revision), task.status
     name = task.service_id if revision is None else revision.spec.name  # the service itself may be gone
     node = format_node_name(view, task.node_id)
@@ -281,11 +288,17 @@ def _build_task_events(view: StoreView, change: Event, now: Instant) -> Iterator
         f"{name}.{(task.slot or node) if revision is None else revision.spec.format_task_suffix(task.slot, node)}",
         task.last_program.at if entered and task.last_program else now,
         by=format_author_name(view, task.last_program.by) if entered and task.last_program else "",
-        text=_describe_task_action(task, action),
+        text=text,
         attributes=attributes,
         born_at=task.created_at,
         index=task.version,
     )
+
+
+def is_stopped_by_time_limit(task: Task) -> bool:
+    """Return True if the task has been shut down because its job's run reached the time limit."""
+    is_stopped = task.status.state is TaskState.SHUTDOWN
+    return is_stopped and task.reason is not None and task.reason.text.startswith(TIME_LIMIT_NOTE_PREFIX)
 
 
 def is_exec_recorded(old_task: object, task: Task) -> bool:

@@ -17,6 +17,7 @@ from attrs import define, evolve, field
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
@@ -205,7 +206,7 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return max(at, created_at)
         case Stack(created_at=at) | StackPart(created_at=at):
             return at
-        case Volume(changed_at=at) | CsiVolume(created_at=at):
+        case TaskFailure(at=at) | Volume(changed_at=at) | CsiVolume(created_at=at):
             return at
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)

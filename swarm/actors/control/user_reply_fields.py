@@ -530,8 +530,11 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     LogItem: _build_field_rules("line task_name node_name", note=filter_text),
     TaskLogLine: _build_field_rules("task_id node_id stream at data ending", gap=filter_text),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
-    ClusterEvent: _build_field_rules("subject action id name at by attributes born_at index number", text=filter_text),
     ReleaseSummary: _build_field_rules("release by omitted_changes"),
+    # `output` is shown because every user who may read events may also read the logs of every service.
+    ClusterEvent: _build_field_rules(
+        "subject action id name at by attributes born_at index number output", text=filter_text, output_note=filter_text
+    ),
     ClusterChanges: _build_field_rules(
         "nodes services tasks gone begins more now failing usages unreachable_tasks releases", events=_filter_events
     ),

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.logs.broker import LogBroker
+from swarm.actors.control.logs.failures import FailureRecorder
 from swarm.actors.dispatcher.dispatcher import Dispatcher
 from swarm.actors.dispatcher.secret_drivers import dial_secret_driver
 from swarm.actors.doctor.doctor import Doctor
@@ -76,6 +77,12 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
         "logs",
         lambda manager, term: LogBroker(manager.store, manager.find_agent, manager.list_log_relays),
         on_wire=True,
+    ),
+    LeaderActorDefinition(
+        "failures",
+        lambda manager, term: FailureRecorder(
+            manager.store, manager.view, partial(manager.router.find_local_actor, "logs"), manager.clock, term
+        ),
     ),
     LeaderActorDefinition("doctor", lambda manager, term: Doctor(manager), on_wire=True),
     LeaderActorDefinition("images", lambda manager, term: ImagesActor(manager), on_wire=True),

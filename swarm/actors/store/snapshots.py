@@ -17,6 +17,7 @@ import trio
 from swarm.model.audit import AuditPage
 from swarm.model.codec.changes import decode_objects, encode_objects
 from swarm.model.codec.plain import CodecError
+from swarm.model.failures import TaskFailure
 from swarm.model.objects import ClusterFile, StoreObject
 from swarm.model.store.tables import StoreTables
 from swarm.raft.config import SNAPSHOT_CHUNK_BYTES
@@ -56,6 +57,8 @@ def _split_into_snapshot_segments(objects: Sequence[StoreObject]) -> Iterator[Se
     for index, obj in enumerate(objects):
         if isinstance(obj, ClusterFile):
             size_bytes += len(obj.data)
+        elif isinstance(obj, TaskFailure):
+            size_bytes += sum(map(len, obj.output))
         elif isinstance(obj, AuditPage):
             size_bytes += AUDIT_PAGE_SIZE_MULTIPLIER * obj.size_bytes
         if index + 1 - start == SNAPSHOT_SEGMENT_OBJECTS_MAX or size_bytes >= SNAPSHOT_SEGMENT_TARGET_BYTES:

@@ -25,6 +25,7 @@ from swarm.wire.log_lines import RETRYABLE_ERROR_CODES
 from swarm.wire.messages.events import EventBatch, FollowEvents
 
 _TIME_OF_DAY_PATTERN = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
+_COLOR_PATTERN = re.compile("\x1b\\[[0-9;:]*m")
 _DAY_S = 86_400
 RESUME_ATTEMPTS_MAX = 30
 """The maximum number of attempts to resume the event stream after the connection to the leader or the local daemon is
@@ -69,7 +70,9 @@ def show_events(context: Context, query: EventsQuery, now: float) -> None:
                 _run_event_hook(program, event)
             else:
                 output.write(
-                    output.format_json_line(build_event_document(event)) if context.json else f"{format_event(event)}\n"
+                    output.format_json_line(build_event_document(event))
+                    if context.json
+                    else f"{format_event(event)}\n{format_task_output(event)}"
                 )
             if not output.flush_stdout():
                 return
@@ -188,6 +191,14 @@ def format_event(event: ClusterEvent) -> str:
     return output.sanitize(f"{head}: {details}" if details else head)
 
 
+def format_task_output(event: ClusterEvent) -> str:
+    """Format a failed task's last output as indented lines, so that the task cannot imitate an event."""
+    lines = [f"| {_COLOR_PATTERN.sub('', line).expandtabs()}" for line in event.output]
+    if event.output_note:
+        lines.append(f"({event.output_note})")
+    return "".join([f"    {output.sanitize(line)}\n" for line in lines])
+
+
 def build_event_document(event: ClusterEvent) -> dict[str, object]:
     """Convert an event to a JSON object."""
     return {
@@ -200,6 +211,8 @@ def build_event_document(event: ClusterEvent) -> dict[str, object]:
         "by": event.by,
         "text": event.text,
         "attributes": event.attributes,
+        **({"output": event.output} if event.output else {}),
+        **({"output_note": event.output_note} if event.output_note else {}),
     }
 
 
@@ -223,7 +236,7 @@ def _run_event_hook(hook_command: Sequence[str], event: ClusterEvent) -> None:
     variables = {
         f"SWARM_EVENT_{key.upper()}": str(value).replace("\0", "")
         for key, value in about.items()
-        if key != "attributes"
+        if key not in ("attributes", "output", "output_note")
     }
     started_at = monotonic_seconds()
     try:

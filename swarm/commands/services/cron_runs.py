@@ -31,9 +31,14 @@ def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
         {"service": name, "run": number}, [str(number)], lambda: output.print_lines([f"run {number} of {name}"])
     )
     output.flush_stdout()
-    if wait.detach:
-        return
-    run = _wait_for_run(context, started.service, number, wait.start_timer())
+    if not wait.detach:
+        wait_for_run_result(context, started.service, number, wait)
+
+
+def wait_for_run_result(context: Context, job: Service, number: int, wait: WaitOptions) -> None:
+    """Wait until a job run has finished. Exit with an error unless it has completed."""
+    name = job.spec.name
+    run = _wait_for_run(context, job, number, wait.start_timer())
     if run.state is not RunState.COMPLETED:
         outcome = run.note or str(run.state)
         exit_with_error(
@@ -122,7 +127,15 @@ def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[
     """
     views = context.ask(ListTasks(service=name_or_id, all=True))
     task_ids = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
-    return task_ids or exit_with_error(
-        f"no tasks remain from run {run_number} of {name_or_id}",
-        hint=f"use `swarm svc runs {name_or_id}` to list the recent runs",
-    )
+    if task_ids:
+        return task_ids
+    job = context.ask(GetService(name_or_id)).service
+    name = job.spec.name
+    hint = f"use `swarm svc runs {name}` to list the recent runs"
+    run = next((run for run in job.runs if run.number and run.number == run_number), None)
+    if run is not None and run.state is RunState.FAILED:
+        command = f"swarm events --since {int(run.started_at)} --until 0s --filter service={name} --filter action=fail"
+        hint = f"the output was deleted with the tasks; run `{command}` to see the last lines of those that failed"
+    elif run is not None and not run.is_open:
+        hint = "the output was deleted with the tasks; `swarm cluster update --task-history-limit N` keeps more runs"
+    return exit_with_error(f"no tasks remain from run {run_number} of {name_or_id}", hint=hint)

@@ -70,15 +70,17 @@ def show_logs(context: Context, query: LogsQuery, now: float) -> None:
         joined=True,
         is_stack=query.is_stack,
         text=query.text,
+        notes_deletions=True,
     )
     if query.run is not None:
         request = evolve(request, task_ids=find_run_tasks(context, query.who, query.run))
+    run_tasks = frozenset(request.task_ids)
     stamps = TimestampFormatter()
     try:
         for item in map(
             partial(_filter_lines, query.text), follow_logs(context, request, idle=output.exit_if_reader_gone)
         ):
-            if item is None:
+            if item is None or (run_tasks and item.line is not None and item.line.task_id not in run_tasks):
                 continue
             if context.json:
                 output.write("".join(format_json_lines(item)))

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 import typer
+from attrs import evolve
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import (
@@ -23,6 +24,7 @@ from swarm.commands.common.input import PAYLOAD_BYTES_MAX, describe_read_error, 
 from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
 from swarm.commands.compose.source.env_files import parse_raw_env_file
 from swarm.commands.services.cron import format_schedule
+from swarm.commands.services.cron_runs import wait_for_run_result
 from swarm.commands.services.fields import build_spec_fields
 from swarm.commands.services.scaling import format_scale_step
 from swarm.commands.services.spec import build_new_spec, build_scaled_spec, build_updated_spec
@@ -106,7 +108,12 @@ def update(
         return resolve_image(context, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
     written = update_service_spec(context, name_or_id, change_spec, plan_only)
-    _report_and_wait(context, written, plan_only, wait)
+    job = written.service
+    # A scheduled job has always converged, so a forced update waits for the run that it has started instead.
+    awaits_run = bool(flags.get("force")) and job.spec.schedule is not None and not (plan_only or wait.detach)
+    _report_and_wait(context, written, plan_only, evolve(wait, detach=True) if awaits_run else wait)
+    if awaits_run:
+        wait_for_run_result(context, job, job.job_iteration + 1, wait)
 
 
 def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:

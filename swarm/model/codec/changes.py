@@ -23,6 +23,7 @@ from swarm.model.audit import AuditPage
 from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Transaction, Update
 from swarm.model.codec.columns import get_column_codec
 from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
+from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.volumes.csi import CsiVolume
@@ -56,6 +57,7 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     Stack,
     Release,
     StackPart,
+    TaskFailure,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

@@ -15,6 +15,7 @@ from typing import cast
 from swarm.model.changes import Advance, Assign, Create, Kind, Transaction, TransactionResult
 from swarm.model.codec.construct import make_constructor
 from swarm.model.events import Event
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
@@ -149,6 +150,8 @@ class Store(StoreTables):
             self._put_revision(cast("Revision | None", before), cast("Revision | None", after))
         elif kind is Kind.NODE:
             self._put_node(cast("Node | None", before), cast("Node | None", after))
+        elif kind is Kind.FAILURE:
+            self.failures.put(cast("TaskFailure | None", before), cast("TaskFailure | None", after))
         elif kind is Kind.FILE:
             self.files.put(cast("ClusterFile | None", before), cast("ClusterFile | None", after))
         elif kind is Kind.NETWORK:

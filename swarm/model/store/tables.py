@@ -16,6 +16,7 @@ from attrs import evolve
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import make_copier
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.placement.resources import NodeUsage
@@ -23,6 +24,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
@@ -42,7 +44,7 @@ class StoreTables:
 
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
-        "_services", "_task_ids", "_tasks", "_version", "audit", "files", "networks", "published",
+        "_services", "_task_ids", "_tasks", "_version", "audit", "failures", "files", "networks", "published",
         "shared", "stacks", "volumes",
     )  # fmt: skip
 
@@ -50,6 +52,7 @@ class StoreTables:
         self._version = Version(0)
         self.shared = SharedSpecs()
         self.audit = AuditTable()
+        self.failures = FailureTable()
         self.files = FileTable()
         self.networks = NetworkTable()
         self.published = PublishedPortTable()
@@ -187,6 +190,8 @@ class StoreTables:
             return self._nodes.get(NodeId(id))
         if kind is Kind.CLUSTER:
             return self._cluster if self._cluster is not None and self._cluster.id == id else None
+        if kind is Kind.FAILURE:
+            return self.failures.find(id)
         if kind is Kind.FILE:
             return self.files.find(id)
         if kind is Kind.NETWORK:
@@ -375,6 +380,7 @@ class StoreTables:
         rows += self._services.values()
         rows += [use.revision for lineage in self._lineages.values() for use in lineage.revisions]
         rows += self._tasks.values()
+        rows += self.failures.all()
         rows += self.stacks.dump()
         rows += self.audit.list_pages()
         return rows
@@ -403,6 +409,8 @@ class StoreTables:
                     self._put_node(None, stored)
                 case Cluster():
                     self._cluster = stored
+                case TaskFailure():
+                    self.failures.put(None, stored)
                 case ClusterFile():
                     self.files.put(None, stored)
                 case Network():

@@ -26,6 +26,7 @@ from swarm.model.changes import (
     TransactionRefusal,
     Update,
 )
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import ServiceId, Version
 from swarm.model.objects import (
     Cluster,
@@ -66,6 +67,7 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     Service: Kind.SERVICE,
     Revision: Kind.REVISION,
     Task: Kind.TASK,
+    TaskFailure: Kind.FAILURE,
     ClusterFile: Kind.FILE,
     Network: Kind.NETWORK,
     Volume: Kind.VOLUME,
@@ -78,6 +80,7 @@ _KIND_BY_CLASS: dict[type, Kind] = {
 
 _IMMUTABLE_KIND_HINTS = {
     Kind.REVISION: "a new revision",
+    Kind.FAILURE: "a new record",
     Kind.FILE: "the next version",
     Kind.NETWORK: "a new network",
     Kind.STACK_PART: "a new part",

@@ -16,6 +16,7 @@ from swarm.model.objects import Cluster, Node, Revision, Service, StoreObject, T
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
@@ -39,6 +40,11 @@ class StoreView(Protocol):
     @property
     def audit(self) -> AuditTable:
         """The audit log."""
+        ...
+
+    @property
+    def failures(self) -> FailureTable:
+        """The records of failed tasks."""
         ...
 
     @property

@@ -403,6 +403,7 @@ class FollowLogs(Subscribe[LogItem]):
     tail: int | None = None
     since: Instant | None = None
     task_ids: tuple[TaskId, ...] = field(factory=tuple)
+    """The tasks of the service to include, or empty for all. Older leaders ignore it, so the reader filters again."""
     joined: bool = False
     """Whether the caller accepts batched log lines: one item may hold several lines, or a fragment of a long line. See
     `executors.base.LogLine`.
@@ -415,6 +416,8 @@ class FollowLogs(Subscribe[LogItem]):
     """
     text: str = ""
     """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
+    notes_deletions: bool = False
+    """Whether to begin with a note if some of the requested output was deleted together with old tasks."""
 
 
 add_released_names(__name__)

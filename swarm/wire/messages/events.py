@@ -39,3 +39,5 @@ class FollowEvents(Subscribe[EventBatch]):
     since: Instant | None = None
     until: Instant | None = None
     """The time at which the stream ends."""
+    with_output: bool = True
+    """Whether the events of failed tasks include the tasks' last output. A new event then waits briefly for it."""

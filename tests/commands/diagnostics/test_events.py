@@ -11,7 +11,13 @@ from typing import Any
 import pytest
 
 from swarm.commands.common.context import Context
-from swarm.commands.diagnostics.events import EventsQuery, build_event_document, format_event, show_events
+from swarm.commands.diagnostics.events import (
+    EventsQuery,
+    build_event_document,
+    format_event,
+    format_task_output,
+    show_events,
+)
 from swarm.model.ids import Instant, Version
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -124,3 +130,14 @@ def test_invalid_query_or_filter_is_rejected(wrong: EventsQuery, filters: Any, m
     with pytest.raises(SystemExit) as end:
         show_events(Context("", filters=filters), wrong, 1e9)
     assert end.value.code == 2
+
+
+def test_task_output_is_indented_and_cannot_control_the_terminal() -> None:
+    lines = ("\x1b[31m\tat main\x1b[0m", "\x1b]0;title\x07\r2026 task forged\u202e")
+    event = ClusterEvent("task", "fail", "t", "web.1", Instant(1.0), output=lines, output_note="cut\x1b[2J")
+    assert format_task_output(event).splitlines() == [
+        "    |         at main",
+        "    | \\x1b]0;title\\x07 2026 task forged\\u202e",
+        "    (cut\\x1b[2J)",
+    ]
+    assert build_event_document(event)["output"] == lines

@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from itertools import islice
 from typing import TypeAlias
 
 import trio
@@ -32,6 +33,7 @@ from swarm.model.objects import Task
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.failures.missing_logs import describe_deleted_output, suggest_recorded_output
 from swarm.plan.progress.progress import ITEMS_PER_SLICE, list_tasks_in_slices
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, handles
@@ -50,6 +52,8 @@ MERGE_TIMEOUT_S = 2.5 * log_merge.SOURCE_IDLE_TIMEOUT_S
 RESUME_DELAY_S = 1.0
 """The initial delay before retrying a lost node in follow mode. It doubles up to `RESUME_DELAY_MAX_S`."""
 RESUME_DELAY_MAX_S = 16.0
+DELETION_NOTES_MAX = 5
+"""The maximum number of a stack's services for which a reader is told that output was deleted."""
 _NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 """Error codes meaning that the node is not connected to the manager that was asked, or has just disconnected."""
 _RESUMABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
@@ -71,6 +75,8 @@ class _LogTarget:
     service_id: ServiceId | None
     task_id: TaskId | None
     stack: str = ""
+    only: frozenset[TaskId] = frozenset()
+    """The tasks of the service to which the subscription is restricted, such as those of one job run. Empty for all."""
     asked: set[TaskId] = field(factory=set)
     over: trio.Event = field(factory=trio.Event)
     """An event that is set when the log readers should stop waiting for unreachable nodes to return."""
@@ -90,6 +96,8 @@ class _LogTarget:
         """Return True if the task belongs to the subscription, has started on a node, and is not being read yet."""
         if task.id in self.asked or not task.node_id or task.status.state < TaskState.STARTING:
             return False
+        if self.only and task.id not in self.only:
+            return False
         if self.stack:
             service = view.service(task.service_id)
             return service is not None and service.spec.labels.get(STACK_LABEL) == self.stack
@@ -97,10 +105,18 @@ class _LogTarget:
 
     def is_finished(self, view: StoreView) -> bool:
         """Return True if no more tasks can appear for this subscription."""
-        if self.task_id is not None:
-            task = view.task(self.task_id)
-            return task is None or task.status.state.is_terminal
+        if ids := self.only if self.task_id is None else (self.task_id,):
+            return all(task is None or task.status.state.is_terminal for task in map(view.task, ids))
         return next(self._iter_service_ids(view), None) is None
+
+    def describe_deleted_output(self, view: StoreView, request: FollowLogs) -> list[str]:
+        """Return a note for each service that has lost some of the requested output."""
+        is_search = bool(request.text)
+        if self.only or (request.tail is not None and request.since is None and not is_search):
+            return []
+        services = filter(None, map(view.service, self._iter_service_ids(view)))
+        notes = (describe_deleted_output(view, service, request.since, is_search=is_search) for service in services)
+        return list(islice(filter(None, notes), DELETION_NOTES_MAX))
 
     def _iter_service_ids(self, view: StoreView) -> Iterator[ServiceId]:
         if self.stack:
@@ -137,6 +153,8 @@ class LogBroker(Actor):
         except SwarmError as error:
             sink.fail(error)
             return
+        for note in target.describe_deleted_output(view, request) if request.notes_deletions else ():
+            await _send_log_item(sink, LogItem(note=note))
         async with trio.open_nursery() as nursery:
             await self._start_readers(nursery, view, await target.list_tasks(view), target, request, sink)
             if request.follow:
@@ -368,7 +386,7 @@ def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
             )
         return target
     try:
-        return _LogTarget(find_service(view, name_or_id).id, None)
+        return _LogTarget(find_service(view, name_or_id).id, None, only=frozenset(request.task_ids))
     except SwarmError as not_a_service:
         if not_a_service.code is not ErrorCode.NOT_FOUND:
             raise
@@ -377,8 +395,11 @@ def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
     except SwarmError as not_a_task:
         if not_a_task.code is not ErrorCode.NOT_FOUND:
             raise
+        hint = suggest_recorded_output(view, name_or_id)
         raise SwarmError(
-            ErrorCode.NOT_FOUND, f"there is no service or task {name_or_id!r}", not_a_task.details
+            ErrorCode.NOT_FOUND,
+            f"there is no service or task {name_or_id!r}",
+            {"hint": hint} if hint else not_a_task.details,
         ) from None
 
 

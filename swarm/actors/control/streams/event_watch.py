@@ -7,12 +7,16 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 
 import trio
+from attrs import evolve
 
 from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.model.store.view import StoreView
+from swarm.model.versions import TASK_FAILURES_VERSION
 from swarm.plan.cluster_events import EVENT_KINDS, ClusterEvent
+from swarm.plan.failures.events import add_recorded_failures, attach_output, is_record_expected
 from swarm.plan.journal import START_POSITION, EventPosition, Journal, get_event_position
+from swarm.plan.requests.transactions import list_older_managers
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
@@ -20,6 +24,11 @@ from swarm.wire.messages.events import EventBatch, FollowEvents
 
 EVENT_BATCH_SIZE = 500
 """The maximum number of events in one stream item, which amounts to about 200 KB."""
+OUTPUT_BATCH_SIZE = 100
+"""The maximum number of events in one stream item if they may include output, which amounts to at most 500 KB."""
+OUTPUT_WAIT_S = 3.0
+"""Seconds for which the event of a failed task is held back until the task's output has been recorded."""
+OUTPUT_POLL_INTERVAL_S = 0.05
 
 
 async def follow_events(
@@ -41,22 +50,40 @@ async def follow_events(
             )
             last = max(last, start_position)
         elif request.since is not None:
-            backlog = get_journal().list_since(view, request.since)
+            backlog = add_recorded_failures(view, get_journal().list_since(view, request.since), request.since)
         if request.until is not None:
             backlog = [event for event in backlog if event.at <= request.until]
+        size = OUTPUT_BATCH_SIZE if request.with_output else EVENT_BATCH_SIZE
+
+        async def send(batch: EventBatch) -> None:
+            await sink.send(await _add_output(view, batch, clock) if request.with_output else batch)
+
         # At least one item is sent, even without events. Only the last one carries the position to resume from.
-        for start in range(0, max(len(backlog), 1), EVENT_BATCH_SIZE):
-            reached = last if start + EVENT_BATCH_SIZE >= len(backlog) else START_POSITION
-            await sink.send(
-                EventBatch(tuple(backlog[start : start + EVENT_BATCH_SIZE]), missed and not start, *reached)
-            )
-        async with aclosing(stream_new_events(store, get_journal, last, end)) as items:
+        for start in range(0, max(len(backlog), 1), size):
+            reached = last if start + size >= len(backlog) else START_POSITION
+            await send(EventBatch(tuple(backlog[start : start + size]), missed and not start, *reached))
+        async with aclosing(stream_new_events(store, get_journal, last, end, size)) as items:
             async for item in items:
-                await sink.send(item)
+                await send(item)
+
+
+async def _add_output(view: StoreView, batch: EventBatch, clock: Clock) -> EventBatch:
+    """Return the batch with the output of its failed tasks, waiting briefly for output that is still being read."""
+    awaited = [event for event in batch.events if clock.now() - event.at < OUTPUT_WAIT_S]
+    with trio.move_on_after(OUTPUT_WAIT_S):
+        while awaited := [event for event in awaited if is_record_expected(view, event)]:
+            if list_older_managers(view, TASK_FAILURES_VERSION):
+                break
+            await trio.sleep(OUTPUT_POLL_INTERVAL_S)
+    return evolve(batch, events=tuple(attach_output(view, batch.events)))
 
 
 async def stream_new_events(
-    store: Ref, get_journal: Callable[[], Journal], last_position: EventPosition, deadline: float
+    store: Ref,
+    get_journal: Callable[[], Journal],
+    last_position: EventPosition,
+    deadline: float,
+    batch_size: int = EVENT_BATCH_SIZE,
 ) -> AsyncGenerator[EventBatch, None]:
     """Yield batches of the events after `last_position`, until the event loop's clock reaches `deadline`.
 
@@ -68,7 +95,7 @@ async def stream_new_events(
                 while trio.current_time() < deadline:
                     with trio.move_on_at(deadline):
                         await store_changes.receive()  # only a wakeup; the events come from the journal
-                    while new := get_journal().list_after(last_position)[:EVENT_BATCH_SIZE]:
+                    while new := get_journal().list_after(last_position)[:batch_size]:
                         missed = not get_journal().has_all_events_after(last_position)  # the reader was too slow
                         last_position = get_event_position(new[-1])
                         yield EventBatch(tuple(new), missed, *last_position)

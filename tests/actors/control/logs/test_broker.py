@@ -410,3 +410,13 @@ async def test_log_gap_produces_a_note_before_the_next_line(autojump_clock: trio
         note, line = await read(ref, "web.1")
         assert note.note == "web.1.t1@host-a: older output is gone"
         assert line.line is not None
+
+
+@pytest.mark.parametrize("follow", [False, True])
+async def test_only_the_requested_tasks_are_read(follow: bool, autojump_clock: trio.testing.MockClock) -> None:
+    """`svc logs --run` names the tasks of one run. Following ends once they have finished."""
+    async with open_broker(second=TaskState.COMPLETE) as ref:
+        with trio.fail_after(60):
+            async with ref.stream(FollowLogs("web", follow=follow, task_ids=(TaskId("t2"),)), window=16) as inlet:
+                (note,) = [item.note async for item in inlet]
+    assert "web.2.t2" in note

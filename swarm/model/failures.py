@@ -1,0 +1,36 @@
+"""Defines the stored record of a failed task, which outlives the task, its revision and its service."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, TaskId, Version
+from swarm.model.union_tags import union_tag
+
+
+@union_tag("TaskFailure")
+@frozen(weakref_slot=False)
+class TaskFailure:
+    """An immutable record of a task's failure and last output. It holds names, because the objects may be gone."""
+
+    id: TaskId
+    service_id: ServiceId
+    revision: RevisionNumber
+    at: Instant
+    """The time at which the failure was committed, by the leader's clock."""
+    service_name: str = ""
+    task_name: str = ""
+    node_name: str = ""
+    task_created_at: Instant = NEVER
+    error: str = ""
+    exit_code: int | None = None
+    output: tuple[str, ...] = ()
+    """The last lines of stdout and stderr. The text comes from the task, and may contain control characters."""
+    output_note: str = ""
+    """The reason why the output is missing or incomplete, if it is."""
+    quiet_s: float | None = None
+    """The seconds since the service's previous recorded failure, or None if that one had another revision or exit code.
+
+    It is stored because the previous record may be evicted.
+    """
+    version: Version = Version(0)

@@ -1,0 +1,76 @@
+"""Tests in a simulated cluster that a failed task's last output stays with its event."""
+
+from __future__ import annotations
+
+import itertools
+
+import trio
+from attrs import evolve
+
+from swarm.model.changes import Update
+from swarm.model.ids import NEVER, Instant, TaskId
+from swarm.model.specs import ProcessSpec, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.states import RestartCondition
+from swarm.model.versions import TASK_FAILURES_VERSION
+from swarm.plan.cluster_events import ClusterEvent
+from swarm.testing.executor import TaskScript
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.control import CreateService, FollowLogs, RemoveService
+from swarm.wire.messages.events import FollowEvents
+from tests.sim.test_networks import write
+
+WEB = ServiceSpec("web", TaskSpec(ProcessSpec(("serve",)), restart=RestartPolicy(delay_s=1.0)))
+
+
+async def list_failures(world: World, *, with_output: bool = True) -> list[ClusterEvent]:
+    request = FollowEvents(since=NEVER, until=Instant(world.nodes["m1"].machine.clock.now()), with_output=with_output)
+    async with world.stream("m1", request) as items:
+        return [event async for item in items for event in item.events if event.action == "fail"]
+
+
+def test_first_cause_survives_pruning_removal_and_a_restart_of_all_managers() -> None:
+    async def story(world: World) -> None:
+        causes = itertools.chain(["disk full"], itertools.repeat("database is corrupt"))
+        world.script = lambda workload: TaskScript(runs_s=0.1, exit_code=1, out=("starting",), err=(next(causes),))
+        await world.boot(managers=3, workers=0)
+        await world.compact_often(8, 2)
+        async with world.stream("m1", FollowEvents(with_output=True)) as items:
+            await items.receive()
+            await world.ask("m1", CreateService(WEB))
+            async for item in items:
+                if live := [event for event in item.events if event.action == "fail"]:
+                    break
+        assert sorted(live[0].output) == ["disk full", "starting"]
+        await trio.sleep(12)
+        assert world.checkers.store.task(TaskId(live[0].id)) is None
+        async with world.stream("m1", FollowLogs("web", text="disk", notes_deletions=True), to="logs") as lines:
+            assert "swarm events --since" in (await lines.receive()).note
+        await world.ask("m1", RemoveService("web"))
+        for name in world.nodes:
+            await world.crash(name)
+        for name in world.nodes:
+            world.start(name)
+        await world.converge(within_s=90)
+        first = (await list_failures(world))[0]
+        assert first.index == 0, "the journal must have lost the event"
+        assert first == evolve(live[0], index=first.index, number=0)
+        assert not any(event.output for event in await list_failures(world, with_output=False))
+
+    assert run_world("failures", story).violations == []
+
+
+def test_nothing_is_recorded_while_a_manager_is_older() -> None:
+    async def story(world: World) -> None:
+        world.script = lambda workload: TaskScript(runs_s=0.1, exit_code=1, out=("boom",))
+        await world.boot(managers=1, workers=0)
+        await world.converge(within_s=60)
+        (node,) = world.checkers.store.nodes()
+        older = evolve(node.description, version=TASK_FAILURES_VERSION - 1)
+        await write(world, Update(evolve(node, description=older)))
+        once = evolve(WEB.task, restart=RestartPolicy(RestartCondition.NONE))
+        await world.ask("m1", CreateService(evolve(WEB, task=once)))
+        await trio.sleep(2)
+        assert [event.output for event in await list_failures(world)] == [()]
+        assert not world.checkers.store.failures.all()
+
+    assert run_world("older", story).violations == []
