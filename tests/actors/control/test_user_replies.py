@@ -32,6 +32,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import all as _declared  # noqa: F401  (declares every message)
 from swarm.wire.messages.control import (
     CreateService,
+    FollowLogs,
     GetService,
     ListRevisions,
     ListServices,
@@ -278,3 +279,9 @@ def test_dry_run_reports_whether_the_registry_login_is_the_stored_one(login: str
     request = UpdateService(ServiceId("s"), Version(1), replace_registry_auth(STORED, login), plan_only=True)
     answer = filter_reply(ANNA, request, ServiceWriteResult(Service(ServiceId("s"), STORED)))
     assert get_registry_auth(answer.service.spec) == expected
+
+
+def test_task_output_in_events_needs_the_same_permission_as_logs() -> None:
+    assert PERMISSION_RULES[FollowEvents] == PERMISSION_RULES[FollowLogs]
+    events = EventBatch((ClusterEvent("task", "fail", "t", "bank_db.1", Instant(0.0), output=("disk full",)),))
+    assert filter_reply(ANNA, FollowEvents(), events) == events
