@@ -53,6 +53,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "doctor": LazyCommand("watching", "Check all nodes for problems and suggest fixes."),
         "ui": LazyCommand("watching", "Show a live view of the cluster in the browser."),
         "events": LazyCommand("watching", "Stream cluster events: what changed, who changed it and why."),
+        "alert": LazyCommand("alert", "Show alerts, and manage the webhooks that receive them.", group="app"),
         "audit": LazyCommand("watching", "Show the audit log: changes, logins, exec, file copies and denied requests."),
         "top": LazyCommand("watching", "Show a live view of the cluster in the terminal."),
         "exec": LazyCommand("exec", "Execute a command in a running task on any node."),

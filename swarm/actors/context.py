@@ -21,9 +21,11 @@ from swarm.actors.quarantine import QuarantineRegistry
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId
-from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings
+from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings, DiskSpace
 from swarm.model.states import Availability
 from swarm.model.store.view import StoreView
+from swarm.plan.alerts.delivery import WebhookResponse
+from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.journal import Journal
 from swarm.plan.usage import UsageTracker
@@ -245,6 +247,14 @@ class NodePorts(Protocol):
 
     async def measure_usage(self, state: StateDir) -> DaemonUsage:
         """Measure the resource usage of this process."""
+        ...
+
+    async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
+        """Measure the file systems that hold the state directory and `directories`. A hung disk blocks this call."""
+        ...
+
+    async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
+        """Send a POST request to a server outside the cluster. Return within a bounded time, and never raise."""
         ...
 
     async def probe_connection(self, address: str) -> str:

@@ -19,6 +19,8 @@ from swarm.plan.cluster_events import ClusterEvent, EventSubject
 
 PAST_EVENTS_MAX = 256
 """The maximum number of past events that a client receives, as in Docker."""
+_ALERTING_SUBJECTS = (EventSubject.ALERT, EventSubject.WEBHOOK)
+"""The subjects of the alerting feature, which has no counterpart in Docker."""
 _SUBJECTS_WITH_DERIVED_IDS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
 """The subjects that are keyed by name in the store and have an ID only in the Docker API."""
 
@@ -65,6 +67,8 @@ class ApiEvent:
 def convert_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
     """Convert cluster events to Docker API events, omitting the kinds that Docker does not have."""
     for event in events:
+        if event.subject in _ALERTING_SUBJECTS:
+            continue
         if event.subject not in (EventSubject.TASK, EventSubject.CLUSTER, EventSubject.JOB, EventSubject.VOLUME):
             has_derived_id = event.subject in _SUBJECTS_WITH_DERIVED_IDS
             id = derive_id(event.subject, event.name, event.born_at) if has_derived_id else event.id

@@ -105,6 +105,16 @@ class SupportsDiagnostics(Protocol):
 
 
 @runtime_checkable
+class HasDataDirectory(Protocol):
+    """The capability of an executor whose runtime stores data outside the node's state directory."""
+
+    @property
+    def data_directory(self) -> str:
+        """The directory of the runtime's images, containers and volumes, or empty until the runtime has responded."""
+        ...
+
+
+@runtime_checkable
 class PullsImages(Protocol):
     """The capability of an executor that pulls images from registries. The executor's pull counters never decrease."""
 

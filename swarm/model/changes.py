@@ -40,6 +40,8 @@ class Kind(StrEnum):
     STACK = "stack"
     RELEASE = "release"
     STACK_PART = "stack-part"
+    ALERT = "alert"
+    WEBHOOK = "webhook"
     AUDIT = "audit"
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
 

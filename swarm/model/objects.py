@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.cluster import Cluster as Cluster
 from swarm.model.cluster import JoinTokens as JoinTokens
@@ -446,4 +447,6 @@ StoreObject: TypeAlias = (
     | Stack
     | Release
     | StackPart
+    | Alert
+    | Webhook
 )

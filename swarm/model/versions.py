@@ -8,6 +8,7 @@ fields, such as the time at which a task started running, may be lost and have n
 from __future__ import annotations
 
 from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_prefix
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
@@ -112,6 +113,10 @@ JOB_TIME_LIMIT_VERSION = 9
 PREFETCH_VERSION = 9
 """The version in which nodes began to pull an update's image before the old task stops. An update does not wait for the
 image on an older node, or while a manager is older.
+"""
+ALERTS_VERSION = 9
+"""The version that added alerts and webhooks. Older managers do not know these objects, and older nodes do not report
+nearly full disks.
 """
 RELEASES_VERSION = 9
 """The version that added stacks and their releases to the store. Older managers do not know these objects."""
@@ -290,6 +295,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, _compute_volume_version(change.object))
             if isinstance(change.object, TaskFailure):
                 version = max(version, TASK_FAILURES_VERSION)
+            if isinstance(change.object, Alert | Webhook):
+                version = max(version, ALERTS_VERSION)
             if isinstance(change.object, CsiVolume):
                 version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Stack | Release | StackPart):

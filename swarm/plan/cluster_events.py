@@ -11,6 +11,7 @@ from enum import StrEnum
 
 from attrs import evolve, field, frozen
 
+from swarm.model.alerts import Alert
 from swarm.model.audit import AuditRecord, AuditResult
 from swarm.model.changes import Kind
 from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
@@ -23,6 +24,7 @@ from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_author_name, format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
+from swarm.plan.alerts.transitions import AlertTransition, list_transitions
 from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS_AUTHOR = "managers"
@@ -45,6 +47,10 @@ class EventSubject(StrEnum):
     """A job run, including one that was skipped."""
     VOLUME = "volume"
     """A volume. In addition to changes by operators, a local volume has an event for each `VolumeAction`."""
+    ALERT = "alert"
+    """An alert. The action is its `AlertKind` when it fires, and `resolve` when it is resolved."""
+    WEBHOOK = "webhook"
+    """A webhook that receives alerts. Only admins may see these events."""
     USER = "user"
     """A user. Only admins may see these events."""
 
@@ -144,6 +150,8 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
                 )
             case Volume():
                 volumes += _build_volume_events(view, change, now)
+            case Alert() as alert if change.after is not None:  # the removal of an old alert is no event
+                yield evolve(_build_alert_event(AlertTransition(alert, alert.is_firing)), index=alert.version)
             case Cluster() as cluster:
                 yield from _build_cluster_events(cluster, change, now)
             case ClusterFile() as file if file.created_at != NEVER:  # other records only guard a transaction
@@ -165,7 +173,10 @@ def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> I
         is_unsigned = not event.by and event.subject not in (EventSubject.TASK, EventSubject.JOB)
         yield evolve(event, by=record.user) if is_unsigned else event
     subject, _, verb = record.action.partition(".")
-    if subject not in (EventSubject.USER, EventSubject.VOLUME) or record.result is not AuditResult.OK:
+    if (
+        subject not in (EventSubject.USER, EventSubject.VOLUME, EventSubject.WEBHOOK)
+        or record.result is not AuditResult.OK
+    ):
         return
     action = verb if verb in (EventAction.CREATE, EventAction.REMOVE, EventAction.LOGIN) else EventAction.UPDATE
     text = record.detail if verb == action else f"{verb} {record.detail}".strip()
@@ -365,6 +376,20 @@ def _build_volume_events(view: StoreView, change: Event, now: Instant) -> Iterat
         )
 
 
+def _build_alert_event(transition: AlertTransition) -> ClusterEvent:
+    alert = transition.alert
+    return ClusterEvent(
+        EventSubject.ALERT,
+        transition.action,
+        alert.id,
+        alert.name,
+        transition.at,
+        text=transition.text,
+        attributes=transition.attributes,
+        born_at=alert.fired_at,
+    )
+
+
 def _build_file_event(view: StoreView, file: ClusterFile, change: Event, now: Instant) -> ClusterEvent | None:
     """Return the event for a change to a secret or config. A new version is an update; removing an old version produces
     no event.
@@ -446,6 +471,8 @@ def reconstruct_events(view: StoreView, since: Instant) -> list[ClusterEvent]:
 
 
 def _iter_reconstructed_events(view: StoreView) -> Iterator[ClusterEvent]:
+    for alert in view.alerts.all():
+        yield from map(_build_alert_event, list_transitions(alert))
     for service in view.services():
         for revision in view.revisions_of(service.id):
             yield ClusterEvent(

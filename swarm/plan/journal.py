@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
@@ -208,6 +209,10 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return at
         case TaskFailure(at=at) | Volume(changed_at=at) | CsiVolume(created_at=at):
             return at
+        case Alert(fired_at=fired_at, resolved_at=at):
+            return at or fired_at
+        case Webhook(created_at=created_at, attempted_at=at):
+            return max(at, created_at)
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)
         case Cluster(changed_at=at, created_at=created_at):

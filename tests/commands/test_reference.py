@@ -28,6 +28,7 @@ and `rm` everywhere. An id may be cut as long as it fits one object only.
 |---|---|
 | `SWARM_SOCKET` | the node to talk to, as `--socket` |
 | `SWARM_TOKEN` | the join token, which then shows in no process list |
+| `SWARM_ALERT_URL` | the URL for `swarm alert add` |
 | `SWARM_PASSPHRASE` | the passphrase of backups |
 | `SWARM_REGISTRY_AUTH` | the credentials for `--registry-auth` |
 | `NO_COLOR` | set to anything, `swarm top` uses no colours |

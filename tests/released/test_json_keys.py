@@ -46,6 +46,11 @@ from tests.released.test_released import list_commands_and_flags
 JSON_KEYS = Path(__file__).parents[1] / "testdata" / "json_keys.txt"
 
 COMMAND_LINES = """
+alert add x
+alert ls
+alert rm x
+alert status
+alert test
 audit
 ca rotate --detach
 ca show

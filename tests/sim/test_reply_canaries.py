@@ -39,6 +39,7 @@ from swarm.testing.sim.ports import SimPorts
 from swarm.testing.world import World
 from swarm.wire.codec import encode_reply, get_declaration
 from swarm.wire.messages import (
+    alerts,
     control,
     cron_runs,
     csi_volumes,
@@ -162,6 +163,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (names.GetNames(what) for what in ("service", "secret", "config", "volume"))
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
     yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
+    yield alerts.ListAlerts(includes_resolved=True)
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))

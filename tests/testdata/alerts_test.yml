@@ -93,3 +93,57 @@ tests:
             exp_annotations:
               summary: The newest copy of volume stale is 10m 0s old
               description: "A failover would lose all writes since then. The reason: swarm volume inspect stale"
+  - interval: 30s
+    input_series:
+      - {series: 'swarm_alert_firing{kind="service-down", name="web"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="release-failed", name="shop"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="run-failed", name="dump"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="run-missed", name="report"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="disk-low", name="w1"}', values: 1x10 stale}
+      - {series: 'swarm_webhook_consecutive_failures{webhook="dead"}', values: 1+1x30}
+      - {series: 'swarm_webhook_consecutive_failures{webhook="recovered"}', values: 1x5 0x25}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: SwarmServiceDown
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: service-down, name: web}
+            exp_annotations:
+              summary: Service web has no running task
+              description: "The reason: swarm svc why web"
+      - eval_time: 1m
+        alertname: SwarmReleaseFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: release-failed, name: shop}
+            exp_annotations:
+              summary: A release of stack shop failed
+              description: "The reason: swarm stack history shop"
+      - eval_time: 1m
+        alertname: SwarmJobRunFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: run-failed, name: dump}
+            exp_annotations:
+              summary: A scheduled run of job dump failed
+              description: "The reason: swarm svc why dump; its output: swarm svc logs dump"
+      - eval_time: 1m
+        alertname: SwarmJobRunMissed
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: run-missed, name: report}
+            exp_annotations:
+              summary: Job report missed a scheduled run
+              description: "The reason: swarm svc why report"
+      - eval_time: 1m
+        alertname: SwarmDiskLow
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: disk-low, name: w1}
+            exp_annotations:
+              summary: A disk of node w1 is nearly full
+              description: "It holds the node's state or the engine's images and volumes. Which one: swarm alert status"
+      - eval_time: 7m
+        alertname: SwarmServiceDown
+      - eval_time: 11m
+        alertname: SwarmWebhookFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, webhook: dead}
+            exp_annotations:
+              summary: Alerts do not reach webhook dead
+              description: "The reason: swarm alert ls"

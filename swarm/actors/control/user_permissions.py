@@ -50,6 +50,7 @@ from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
+    alerts,
     control,
     cron_runs,
     csi_volumes,
@@ -254,6 +255,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     control.GetCluster: _VIEWER_RULE,
     control.FollowLogs: _VIEWER_RULE,
     names.GetNames: _VIEWER_RULE,
+    alerts.ListAlerts: _VIEWER_RULE,
     events.FollowEvents: _VIEWER_RULE,
     overview.WatchCluster: _VIEWER_RULE,
     what_if.RunWhatIf: _VIEWER_RULE,

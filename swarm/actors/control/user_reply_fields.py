@@ -22,6 +22,7 @@ from attrs import evolve
 
 from swarm.executors.exec import FileStat
 from swarm.model import specs
+from swarm.model.alerts import Alert
 from swarm.model.cluster import Cluster, JoinTokens, ManagerLock, RootRotation
 from swarm.model.cron.runs import JobRun
 from swarm.model.hidden import HIDDEN_PLACEHOLDER, HIDDEN_REGISTRY_AUTH
@@ -79,6 +80,7 @@ from swarm.plan.what_if.results import (
     PredictedVolumeMove,
     WhatIfResult,
 )
+from swarm.wire.messages.alerts import AlertList
 from swarm.wire.messages.control import (
     LogItem,
     NodeView,
@@ -129,6 +131,7 @@ ReplyFieldRule: TypeAlias = Visibility | FieldFilter
 
 PUBLIC_EVENT_SUBJECTS = frozenset(
     {
+        EventSubject.ALERT,
         EventSubject.CLUSTER,
         EventSubject.NODE,
         EventSubject.SERVICE,
@@ -415,8 +418,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.NodeSpec: _build_field_rules("labels desired_role membership availability refuses stops_stuck"),
     specs.NodeDescription: _build_field_rules(
         "hostname platform resources executors engine_version engine_labels plugins certificate_issuer version silent "
-        "tunnel_keys refused_ports lacks images images_port refuses devices drivers guests swarm_version"
+        "tunnel_keys refused_ports lacks images images_port refuses devices drivers guests swarm_version low_disks"
     ),
+    specs.DiskSpace: _build_field_rules("path size_bytes free_bytes inodes free_inodes"),
     specs.TunnelKey: _build_field_rules("generation public"),
     specs.HostedImage: _build_field_rules("digest name size_bytes"),
     specs.StandaloneContainer: _build_field_rules("id network names address address_ipv6"),
@@ -529,6 +533,11 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     FileStat: _build_field_rules("name is_directory link tmpfs_below"),
     LogItem: _build_field_rules("line task_name node_name", note=filter_text),
     TaskLogLine: _build_field_rules("task_id node_id stream at data ending", gap=filter_text),
+    Alert: _build_field_rules(
+        "id kind object_id name fired_at fired_number resolved_at resolved_number resolution occurrence version",
+        text=filter_text,
+    ),
+    AlertList: _build_field_rules("alerts older_managers failing_webhooks"),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
     ReleaseSummary: _build_field_rules("release by omitted_changes"),
     # `output` is shown because every user who may read events may also read the logs of every service.

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from attrs import frozen
 
+from swarm.actors.alerts.notifier import AlertNotifier
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.logs.broker import LogBroker
 from swarm.actors.control.logs.failures import FailureRecorder
@@ -36,6 +38,8 @@ from swarm.model.states import Role
 from swarm.model.store.view import StoreView
 from swarm.moved import add_released_names
 from swarm.plan import planners
+from swarm.plan.alerts.planner import AlertsPlanner
+from swarm.plan.base import Planner
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 
@@ -56,6 +60,11 @@ class LeaderActorDefinition:
     name: str
     make: Callable[[ManagerContext, int], Actor]
     on_wire: bool = False
+
+
+def _make_planner_loop(planner: Planner[Any], manager: ManagerContext, term: int) -> Actor:
+    meter = manager.meters.get_planner_meter(planner.name)
+    return ControlLoop(planner, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
 
 
 LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
@@ -91,6 +100,8 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("roles", RoleManager),
     LeaderActorDefinition("scaling", Scaler, on_wire=True),
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),
+    LeaderActorDefinition(AlertsPlanner.name, partial(_make_planner_loop, AlertsPlanner())),
+    LeaderActorDefinition("alerts", AlertNotifier, on_wire=True),
 )
 
 
@@ -103,9 +114,7 @@ async def run_leader(scope: Scope, manager: ManagerContext, term: int) -> None:
             manager.router.register(entry.name, ref)
     for planner in PLANNERS:
         instance = planner()
-        meter = manager.meters.get_planner_meter(instance.name)
-        loop = partial(ControlLoop, instance, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
-        await scope.start(instance.name, loop)
+        await scope.start(instance.name, partial(_make_planner_loop, instance, manager, term))
 
 
 def clean_up_leader(manager: ManagerContext) -> None:

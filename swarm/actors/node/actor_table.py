@@ -9,7 +9,7 @@ starts, not earlier, so that a slow firewall does not keep `swarm status` waitin
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
@@ -21,6 +21,7 @@ from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.messages import RefreshDescription
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
+from swarm.actors.alerts.disk_monitor import DiskMonitor, LowDiskReport
 from swarm.actors.context import NodeContext
 from swarm.actors.doctor.examiner import EXAMINER_ACTOR_NAME as EXAMINER
 from swarm.actors.doctor.examiner import Examiner
@@ -40,11 +41,11 @@ from swarm.actors.volumes.node_directories import NodeDirectories, make_node_dir
 from swarm.actors.web.metrics import MetricsCollector
 from swarm.actors.web.web import WebServer, build_node_routes
 from swarm.ca.certificates import hash_issuer_key
-from swarm.executors.capabilities import PullsImages, ReportsStandaloneContainers, SupportsDiagnostics
+from swarm.executors.capabilities import HasDataDirectory, PullsImages, ReportsStandaloneContainers, SupportsDiagnostics
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.placement.generic_resources import parse as parse_resources
-from swarm.model.specs import NodeDescription, Resources
+from swarm.model.specs import DiskSpace, NodeDescription, Resources
 from swarm.model.versions import VERSION
 from swarm.plan.nodes.offers import add_plugin_status
 from swarm.plan.published_ports.entries import PortKey
@@ -75,6 +76,7 @@ class NodeActorDependencies:
     managers: ManagerPool
     executors: ExecutorRegistry
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
+    low_disks: LowDiskReport = field(factory=LowDiskReport, kw_only=True)
     directories: NodeDirectories | None = field(init=False)
 
     @directories.default
@@ -137,6 +139,15 @@ def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
     return Examiner(dependencies.node, dependencies.front.read_status, dependencies.underlay, containers)
 
 
+def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:
+    async def measure_disks() -> Sequence[DiskSpace]:
+        executors = dependencies.executors.usable.values()
+        directories = [executor.data_directory for executor in executors if isinstance(executor, HasDataDirectory)]
+        return await dependencies.node.ports.measure_disks(dependencies.node.state, directories)
+
+    return DiskMonitor(measure_disks, dependencies.low_disks, dependencies.refresh_description)
+
+
 def _make_docker_endpoint(dependencies: NodeActorDependencies) -> DockerEndpoint:
     return DockerEndpoint(dependencies.node, dependencies.machine.docker, dependencies.front.get_manager_context)
 
@@ -172,7 +183,7 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         node.node_id,
         node.file.hostname,
         dependencies.executors.usable,
-        lambda: _build_base_description(node, dependencies.underlay, plane),
+        lambda: _build_base_description(node, dependencies.underlay, plane, dependencies.low_disks),
         node.ports.make_name_server(),
         node.ports.resolve_address,
         node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
@@ -213,6 +224,7 @@ NODE_ACTORS = (
     NodeActorEntry("metrics", make_simple_opener(_make_metrics)),
     NodeActorEntry("web", _prepare_web_actor),
     NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
+    NodeActorEntry("disks", make_simple_opener(_make_disk_monitor)),
     NodeActorEntry(
         "exec", make_simple_opener(lambda parts: ExecRelay(parts.node, parts.front.get_manager_context)), on_wire=True
     ),
@@ -238,7 +250,9 @@ async def start_actors(scope: Scope, dependencies: NodeActorDependencies) -> Non
             dependencies.node.router.register(entry.name, ref)
 
 
-def _build_base_description(node: NodeContext, underlay: Underlay, data_plane: DataPlane | None) -> NodeDescription:
+def _build_base_description(
+    node: NodeContext, underlay: Underlay, data_plane: DataPlane | None, low_disks: LowDiskReport
+) -> NodeDescription:
     """Build the part of the node description that does not depend on the executors."""
     generic = parse_resources(",".join(node.file.generic)) if node.file.generic else ()
     issuer = hash_issuer_key(node.credentials.certificate_pem, node.credentials.root_pem)
@@ -251,6 +265,7 @@ def _build_base_description(node: NodeContext, underlay: Underlay, data_plane: D
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
+        low_disks=low_disks.disks,
         refused_ports=() if data_plane is None else _format_refused_ports(data_plane.get_unavailable_ports()),
     )
     if underlay.why_not:

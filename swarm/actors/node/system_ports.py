@@ -18,6 +18,9 @@ from swarm.executors.base import ExecutorContext, ExecutorUnavailable
 from swarm.executors.capabilities import SharesImages
 from swarm.executors.registry import AUTO_EXECUTOR_NAME, ExecutorRegistry, open_executors
 from swarm.model.ids import ClusterId, NodeId, NodeNumber
+from swarm.model.specs import DiskSpace
+from swarm.plan.alerts.delivery import WebhookResponse
+from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
@@ -45,6 +48,7 @@ from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, list_task_file_roots
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
 from swarm.ports.system.checkup import collect_machine_facts
+from swarm.ports.system.disk_space import measure_disk_space
 from swarm.ports.system.freeze import freeze_processes, walk_process_tree
 from swarm.ports.system.netns_probe import probe_service
 from swarm.ports.system.own_usage import DaemonUsage, measure_own_usage
@@ -55,6 +59,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.transfer.service import TransferService
 from swarm.wire.addresses import split_address
 from swarm.wire.local import SOCKET_PATH_BYTES_MAX, LocalListener, listen_local, open_local_listener
+from swarm.wire.webhooks import post_webhook
 from swarm.wire.websocket.net import open_net
 
 SOCKET_DIR_MODE = 0o755
@@ -251,6 +256,14 @@ class SystemPorts:
     async def measure_usage(self, state: StateDir) -> DaemonUsage:
         """Measure this process's resource usage in a thread, since a disk may hang."""
         return await threads.run_sync(measure_own_usage, state.root, abandon_on_cancel=True)
+
+    async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
+        """Measure the file systems in a thread, since a disk may hang."""
+        return await threads.run_sync(measure_disk_space, [str(state.root), *directories], abandon_on_cancel=True)
+
+    async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
+        """Post to a webhook over HTTP or HTTPS."""
+        return await post_webhook(url, request)
 
     async def probe_connection(self, address: str) -> str:
         """Probe host:port with a connection that is closed immediately."""

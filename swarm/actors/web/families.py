@@ -25,6 +25,7 @@ from swarm.actors.web.exposition import (
     make_histogram,
     make_labeled_family,
 )
+from swarm.model.alerts import AlertKind
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState
@@ -45,6 +46,8 @@ SECONDS_UNIT = "seconds"
 BYTES_UNIT = "bytes"
 
 
+REPORTED_ALERTS_MAX = 1_000
+"""The maximum number of firing alerts that are reported individually in the metrics."""
 REPORTED_JOBS_MAX = 1_000
 """The maximum number of jobs that are reported individually in the metrics."""
 REPORTED_VOLUMES_MAX = 1_000
@@ -178,6 +181,7 @@ def collect_cluster_metrics(
     )
     yield from _collect_service_metrics(tally, tally.count_lost_tasks(view))
     yield from collect_job_metrics(view)
+    yield from collect_alert_metrics(view)
 
 
 def collect_usage_metrics(view: StoreView, usages: UsageTracker) -> Iterator[MetricFamily]:
@@ -339,6 +343,28 @@ def collect_job_metrics(view: StoreView) -> Iterator[MetricFamily]:
         "service",
         ((name, run.ended_at) for name, run in last_runs.items()),
         "seconds",
+    )
+
+
+def collect_alert_metrics(view: StoreView) -> Iterator[MetricFamily]:
+    """Yield the firing alerts and the state of each webhook's deliveries."""
+    firing = view.alerts.list_firing()
+    counts = Counter(alert.kind for alert in firing)
+    yield make_family_by_label(
+        GAUGE, "swarm_alerts", "Firing alerts, by kind.", "kind", ((kind.value, counts[kind]) for kind in AlertKind)
+    )
+    # Two alerts have the same labels if their objects had the same name, and a series must not be repeated.
+    labels = {
+        f"{format_label('kind', alert.kind)},{format_label('name', alert.name)}": 1
+        for alert in islice(firing, REPORTED_ALERTS_MAX)
+    }
+    yield make_labeled_family(GAUGE, "swarm_alert_firing", "1 for each firing alert.", list(labels.items()))
+    yield make_family_by_label(
+        GAUGE,
+        "swarm_webhook_consecutive_failures",
+        "Number of failed attempts to deliver alerts to a webhook since its last delivery.",
+        "webhook",
+        ((webhook.name, webhook.failures) for webhook in view.alerts.list_webhooks()),
     )
 
 

@@ -16,6 +16,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
 from swarm.commands.common.listing import apply_filters
 from swarm.commands.common.parse import parse_duration_s
+from swarm.model.alerts import AlertKind
 from swarm.model.ids import Instant
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.volumes.events import VolumeAction
@@ -42,7 +43,10 @@ FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "by": lambda event: (event.by,),
 }
 """The keys that `--filter` accepts, each with a function that returns an event's values."""
-FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {"type": [*EventSubject], "action": [*EventAction, *VolumeAction]}
+FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {
+    "type": [*EventSubject],
+    "action": [*EventAction, *VolumeAction, *AlertKind],
+}
 """The allowed values for each filter key that accepts only a fixed set of values."""
 
 

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence, Set
 
 SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth")
-SECRET_VARIABLES = ("SWARM_TOKEN", "SWARM_PASSPHRASE", "SWARM_REGISTRY_AUTH")
+SECRET_VARIABLES = ("SWARM_TOKEN", "SWARM_PASSPHRASE", "SWARM_REGISTRY_AUTH", "SWARM_ALERT_URL")
 _STAT_ADDRESS_FIELDS = ((45, 46), (47, 48))
 """The indexes of the start and end addresses of the arguments and the environment.
 
@@ -23,9 +23,9 @@ These are fields 48 to 51 of /proc/self/stat, counted from the field after the p
 
 def find_literal_secrets(arguments: Sequence[str]) -> list[str]:
     """Return the secrets passed literally after their flags, rather than as `-` or `@FILE`. Arguments after `--` are
-    ignored.
+    ignored. A webhook URL has no flag, so every URL in `swarm alert` is a secret.
     """
-    secrets: list[str] = []
+    secrets = [argument for argument in arguments if "://" in argument] if [*arguments[:1]] == ["alert"] else []
     expected = False
     for argument in arguments:
         if argument == "--":

@@ -17,6 +17,7 @@ from swarm.actors.store.proposals import ENTRY_ID_BYTES
 from swarm.actors.store.snapshots import decode_snapshot
 from swarm.commands.common import output
 from swarm.commands.common.context import exit_with_error, exit_with_usage_error, fail
+from swarm.model.alerts import Alert
 from swarm.model.audit import format_record
 from swarm.model.changes import AppendAudit
 from swarm.model.codec.changes import decode_transactions
@@ -116,6 +117,8 @@ def _get_change_time(object: object) -> Instant:
     match object:
         case Task(status=status, created_at=created):
             return max(status.applied_at, created)
+        case Alert(fired_at=fired, resolved_at=resolved):
+            return resolved or fired
         case Service(updated_at=updated):
             return updated
         case Node(changed_at=changed) | Volume(changed_at=changed):

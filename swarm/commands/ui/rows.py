@@ -27,6 +27,7 @@ from swarm.model.states import (
     UpdateState,
 )
 from swarm.model.usage import TaskUsage
+from swarm.plan.alerts.transitions import RESOLVE_ACTION
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
@@ -352,6 +353,8 @@ _EVENT_STYLES: dict[str, tuple[Tone, str]] = {
 def build_event_row(event: ClusterEvent) -> EventRow:
     """Build the row for an event. For a node's state change, the new state determines the tone."""
     tone, word = _EVENT_STYLES.get(event.action, (Tone.IDLE, event.action))
+    if event.subject == EventSubject.ALERT:
+        tone, word = (Tone.GOOD, "resolved") if event.action == RESOLVE_ACTION else (Tone.BAD, "fired")
     state = event.attributes.get("state.new") if event.subject == EventSubject.NODE else None
     if state is not None:
         tone, word = {"ready": Tone.GOOD, "down": Tone.BAD}.get(state, Tone.WAITING), state

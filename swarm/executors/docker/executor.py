@@ -131,6 +131,8 @@ class DockerExecutor(LeaseGuardMixin):
             api_socket=api_socket,
         )
         self._gpus: tuple[str, ...] | None = None
+        self.data_directory = ""
+        """The engine's data directory, as of the last call to `describe`."""
         """The GPUs of this host, or None until they have been detected."""
         self._nursery: trio.Nursery | None = None
         self._nursery_opened = trio.Event()
@@ -160,6 +162,7 @@ class DockerExecutor(LeaseGuardMixin):
         platform or resource values, the engine's values are used.
         """
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
+        self.data_directory = str(info.get("DockerRootDir") or "")
         if self._gpus is None:
             self._gpus = await threads.run_sync(find_gpus, abandon_on_cancel=True)
         declared_kinds = {resource.kind for resource in base.resources.generic}

@@ -19,6 +19,7 @@ from typing import Any, cast
 
 import msgpack
 
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Transaction, Update
 from swarm.model.codec.columns import get_column_codec
@@ -58,6 +59,8 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     Release,
     StackPart,
     TaskFailure,
+    Alert,
+    Webhook,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

@@ -68,6 +68,19 @@ class StandaloneContainer:
 
 
 @frozen(weakref_slot=False)
+class DiskSpace:
+    """The capacity and free space of one of a node's file systems."""
+
+    path: str
+    """A directory on the file system: the node's state directory or the engine's data directory."""
+    size_bytes: int
+    free_bytes: int
+    inodes: int = 0
+    """The total number of inodes, or 0 if the file system allocates them dynamically."""
+    free_inodes: int = 0
+
+
+@frozen(weakref_slot=False)
 class NodeDescription:
     """The description of a node, as reported by its agent."""
 
@@ -117,6 +130,8 @@ class NodeDescription:
     """The version of swarm that the node runs, such as `0.1.0`. It is empty if the node, or the leader that it
     registered with, has a protocol version below 9. It is only displayed, so older managers may safely drop it.
     """
+    low_disks: tuple[DiskSpace, ...] = ()
+    """The disks that are nearly full, each as measured when it crossed the threshold (see `plan/alerts/disks.py`)."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

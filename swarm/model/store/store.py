@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import cast
 
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.changes import Advance, Assign, Create, Kind, Transaction, TransactionResult
 from swarm.model.codec.construct import make_constructor
 from swarm.model.events import Event
@@ -160,6 +161,10 @@ class Store(StoreTables):
             self.volumes.put(cast("Volume | None", before), cast("Volume | None", after))
         elif kind is Kind.DRIVER_VOLUME:
             self.volumes.of_drivers.put(cast("CsiVolume | None", before), cast("CsiVolume | None", after))
+        elif kind is Kind.ALERT:
+            self.alerts.put(cast("Alert | None", before), cast("Alert | None", after))
+        elif kind is Kind.WEBHOOK:
+            self.alerts.put_webhook(cast("Webhook | None", before), cast("Webhook | None", after))
         elif kind is Kind.STACK:
             self.stacks.put_stack(cast("Stack | None", before), cast("Stack | None", after))
         elif kind is Kind.RELEASE:

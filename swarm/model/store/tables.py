@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve
 
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import make_copier
@@ -23,6 +24,7 @@ from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import COMPLETE, PENDING, RUNNING
+from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
@@ -44,13 +46,14 @@ class StoreTables:
 
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
-        "_services", "_task_ids", "_tasks", "_version", "audit", "failures", "files", "networks", "published",
-        "shared", "stacks", "volumes",
+        "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "networks",
+        "published", "shared", "stacks", "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._version = Version(0)
         self.shared = SharedSpecs()
+        self.alerts = AlertTable()
         self.audit = AuditTable()
         self.failures = FailureTable()
         self.files = FileTable()
@@ -206,6 +209,10 @@ class StoreTables:
             return self.stacks.find_release(id)
         if kind is Kind.STACK_PART:
             return self.stacks.get_part(id)
+        if kind is Kind.ALERT:
+            return self.alerts.get(id)
+        if kind is Kind.WEBHOOK:
+            return self.alerts.get_webhook(id)
         if kind is Kind.AUDIT:
             return None  # no change can address a page
         # The remaining kind is a revision, whose key is `SERVICE_ID.NUMBER`.
@@ -382,6 +389,7 @@ class StoreTables:
         rows += self._tasks.values()
         rows += self.failures.all()
         rows += self.stacks.dump()
+        rows += [*self.alerts.all(), *self.alerts.list_webhooks()]
         rows += self.audit.list_pages()
         return rows
 
@@ -425,6 +433,10 @@ class StoreTables:
                     self.stacks.put_release(None, stored)
                 case StackPart():
                     self._put_stack_part(None, stored)
+                case Alert():
+                    self.alerts.put(None, stored)
+                case Webhook():
+                    self.alerts.put_webhook(None, stored)
                 case AuditPage():
                     self.audit.load(stored)
 

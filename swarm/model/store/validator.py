@@ -13,6 +13,7 @@ from typing import TypeAlias, TypeVar, cast
 from attrs import evolve
 
 from swarm.model.addresses.subnets import subnets_overlap
+from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage, AuditRecord
 from swarm.model.changes import (
     Advance,
@@ -76,6 +77,8 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     Stack: Kind.STACK,
     Release: Kind.RELEASE,
     StackPart: Kind.STACK_PART,
+    Alert: Kind.ALERT,
+    Webhook: Kind.WEBHOOK,
 }
 
 _IMMUTABLE_KIND_HINTS = {

@@ -15,6 +15,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Ver
 from swarm.model.objects import Cluster, Node, Revision, Service, StoreObject, Task
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
+from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.network_table import NetworkTable
@@ -35,6 +36,11 @@ class StoreView(Protocol):
     @property
     def cluster(self) -> Cluster | None:
         """The cluster object, or None until the first leader has created it."""
+        ...
+
+    @property
+    def alerts(self) -> AlertTable:
+        """The tables of alerts and webhooks."""
         ...
 
     @property

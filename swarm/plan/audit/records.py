@@ -9,6 +9,7 @@ from typing import Final
 
 from attrs import evolve
 
+from swarm.model.alerts import Webhook
 from swarm.model.audit import ANONYMOUS_USER, LOGIN_ACTION, AuditRecord, AuditResult, Retention, sanitize_record
 from swarm.model.changes import AppendAudit, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
@@ -95,6 +96,8 @@ def _list_changed_objects(view: StoreView, change: Change) -> Iterator[str]:
             yield f"service/{service.spec.name}"
         case Create(Node() as node) | Update(Node() as node):
             yield f"node/{node.id}"
+        case Create(Webhook() as webhook):
+            yield f"webhook/{webhook.name}"
         case Create(ClusterFile() as file):
             yield f"{file.kind}/{file.name}"
         case Create(Volume() | CsiVolume() as volume) | Update(Volume() | CsiVolume() as volume):

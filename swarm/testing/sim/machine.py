@@ -7,7 +7,7 @@ through the ports of its own incarnation (`ports.py`).
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from functools import lru_cache
 from typing import Any
@@ -17,7 +17,10 @@ from attrs import define, field, frozen
 
 from swarm.executors.base import Executor
 from swarm.model.ids import Instant, NodeNumber, TaskId
+from swarm.model.specs import DiskSpace
 from swarm.moved import add_released_names
+from swarm.plan.alerts.delivery import WebhookResponse
+from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.paths import NODE_FILE
@@ -125,6 +128,10 @@ class SimMachine:
     """A factory that gives one daemon incarnation access to the engine's local volumes. If None, the node starts tasks
     without checking volumes.
     """
+    disks: tuple[DiskSpace, ...] = field(default=(), kw_only=True)
+    """The free space that the host measures on its disks."""
+    post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
+    """The receiver of the host's requests to webhooks."""
     on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
     """A callback that runs after a power loss has killed the host's tasks."""
 

@@ -18,7 +18,10 @@ from swarm.executors.capabilities import LoadBalancing, Networking, SharesImages
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber
+from swarm.model.specs import DiskSpace
 from swarm.moved import add_released_names
+from swarm.plan.alerts.delivery import WebhookResponse
+from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
@@ -204,6 +207,18 @@ class SimPorts:
         """
         await trio.lowlevel.checkpoint()
         return DaemonUsage()
+
+    async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
+        """Return the disks that the scenario has configured for the host."""
+        await trio.lowlevel.checkpoint()
+        return self.machine.disks
+
+    async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
+        """Pass the request to the scenario's receiver. Without one, the connection is refused."""
+        await trio.lowlevel.checkpoint()
+        if self.machine.post_webhook is None:
+            return WebhookResponse(error="cannot connect to the receiver: Connection refused")
+        return await self.machine.post_webhook(url, request)
 
     async def probe_connection(self, address: str) -> str:
         """Return why a connection to this address would fail in the simulated network, or "" if it would succeed."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.wire.messages import (
+    alerts,
     audit,
     ca,
     control,
@@ -35,6 +36,7 @@ from swarm.wire.messages import (
 )
 
 __all__ = [
+    "alerts",
     "audit",
     "ca",
     "control",

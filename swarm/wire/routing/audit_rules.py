@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 from attrs import evolve, frozen
 
 from swarm.executors.exec import ExecSpec, FileCopySpec
+from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention
 from swarm.plan.exec import format_command
 from swarm.wire.messages.exec import FindFile
@@ -121,6 +122,10 @@ def _describe_credential_request(kind: str, is_rotated: bool, *names: str) -> Au
 
 
 AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
+    # An invalid webhook name may be a URL, which is a secret.
+    "alerts.add_webhook": lambda m: _describe_store_change("webhook.create", *filter(is_webhook_name, [m.name])),
+    "alerts.remove_webhooks": lambda m: _describe_store_change("webhook.remove", *filter(is_webhook_name, m.names)),
+    "alerts.test_webhooks": lambda m: _describe_host_change("webhook.test", *filter(is_webhook_name, m.names)),
     "ca.join": lambda m: _describe_store_change("node.join"),
     "control.backup": lambda m: describe_access("cluster.backup"),
     "control.cluster.update": lambda m: _describe_store_change("cluster.update"),
@@ -177,6 +182,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
 """The rules for requests that are recorded, by tag."""
 
 DENIALS_ONLY_TAGS: Final = frozenset("""
+    alerts.list alerts.list_webhooks
     agent.check_leave audit.read ca.renew_expired ca.root control.cluster.get control.cluster.watch control.events
     control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
     control.service.history control.service.list control.service.progress control.service.why control.task.get

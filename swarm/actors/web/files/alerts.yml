@@ -58,6 +58,13 @@ groups:
           summary: "{{ $value }} nodes are {{ $labels.state }}"
           description: "swarm node ls names them. One that never returns: swarm node rm --force NODE"
 
+      - alert: SwarmServiceDown
+        expr: swarm_alert_firing{kind="service-down"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Service {{ $labels.name }} has no running task"
+          description: "The reason: swarm svc why {{ $labels.name }}"
+
       - alert: SwarmServiceIncomplete
         expr: swarm_service_tasks_running < swarm_service_tasks_desired
         for: 5m
@@ -79,6 +86,27 @@ groups:
         annotations:
           summary: "The update of service {{ $labels.service }} is paused"
           description: "New tasks failed. Return with swarm svc rollback {{ $labels.service }}, or correct it with swarm svc update"
+
+      - alert: SwarmReleaseFailed
+        expr: swarm_alert_firing{kind="release-failed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A release of stack {{ $labels.name }} failed"
+          description: "The reason: swarm stack history {{ $labels.name }}"
+
+      - alert: SwarmJobRunFailed
+        expr: swarm_alert_firing{kind="run-failed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled run of job {{ $labels.name }} failed"
+          description: "The reason: swarm svc why {{ $labels.name }}; its output: swarm svc logs {{ $labels.name }}"
+
+      - alert: SwarmJobRunMissed
+        expr: swarm_alert_firing{kind="run-missed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.name }} missed a scheduled run"
+          description: "The reason: swarm svc why {{ $labels.name }}"
 
       - alert: SwarmServiceSetAside
         expr: swarm_services_set_aside > 0
@@ -125,6 +153,21 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "It is renewed long before, unless the node cannot reach the managers."
+
+      - alert: SwarmDiskLow
+        expr: swarm_alert_firing{kind="disk-low"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk of node {{ $labels.name }} is nearly full"
+          description: "It holds the node's state or the engine's images and volumes. Which one: swarm alert status"
+
+      - alert: SwarmWebhookFailing
+        expr: swarm_webhook_consecutive_failures > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Alerts do not reach webhook {{ $labels.webhook }}"
+          description: "The reason: swarm alert ls"
 
       - alert: SwarmDiskFull
         expr: swarm_state_free_bytes < 1e9

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.sim.storm.features.alerts import Alerts
 from tests.sim.storm.features.at_most_one import AtMostOne
 from tests.sim.storm.features.autoscaling import Autoscaling
 from tests.sim.storm.features.backups import Backups
@@ -43,6 +44,7 @@ FEATURES: dict[str, type[Feature]] = {
         Fencing,
         Backups,
         Credentials,
+        Alerts,
         Inspection,
     )
 }

@@ -1,0 +1,96 @@
+"""Defines the stored alerts, and the webhooks that the leader notifies of them.
+
+An alert is one episode of a problem: it fires once and is resolved once. Each of these two transitions takes the next
+number of a cluster-wide sequence, so the stored alerts also form an ordered log. A webhook has no queue of its own, only
+a cursor into that log.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+
+from attrs import field, frozen
+
+from swarm.model.ids import NEVER, Instant, Version
+from swarm.model.union_tags import union_tag
+
+_WEBHOOK_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
+
+
+class AlertKind(StrEnum):
+    """The conditions that raise an alert. The values are also the actions of the alerts' cluster events."""
+
+    NODE_DOWN = "node-down"
+    SERVICE_DOWN = "service-down"
+    RELEASE_FAILED = "release-failed"
+    RUN_FAILED = "run-failed"
+    RUN_MISSED = "run-missed"
+    DISK_LOW = "disk-low"
+    COPY_OVERDUE = "copy-overdue"
+
+
+@union_tag("Alert")
+@frozen(weakref_slot=False)
+class Alert:
+    """One episode of a problem with one object. At most one alert per kind and object is firing at a time."""
+
+    id: str
+    kind: str
+    """An `AlertKind` value. Later releases may add other values."""
+    object_id: str
+    """The store key of the node, service, stack or volume that has the problem."""
+    name: str
+    """The object's name when the alert fired. It is stored because the alert outlives the object."""
+    text: str
+    """A description of the problem. Parts of it come from users and tasks."""
+    fired_at: Instant
+    fired_number: int
+    """The sequence number of the transition to firing, starting at 1."""
+    resolved_at: Instant = NEVER
+    resolved_number: int = 0
+    """The sequence number of the transition to resolved, or 0 while the alert is firing."""
+    resolution: str = ""
+    """A description of how the problem ended."""
+    occurrence: int = 0
+    """The number of the release that failed, or 0 for other kinds. A problem with another number replaces the alert, so
+    that each failed release is reported.
+    """
+    version: Version = Version(0)
+
+    @property
+    def is_firing(self) -> bool:
+        return not self.resolved_number
+
+
+@union_tag("Webhook")
+@frozen(weakref_slot=False)
+class Webhook:
+    """A URL to which the leader posts alerts, and the progress of the deliveries. Its store key is its name."""
+
+    name: str
+    url: str = field(repr=False)
+    """The URL, which is a credential. No part of it may appear in a reply, an error, an event or a log."""
+    created_at: Instant = NEVER
+    created_after: int = 0
+    """The last sequence number at the time of creation. Alerts that were resolved by then are never delivered."""
+    cursor: int = 0
+    """The sequence number up to which all transitions have been delivered or dropped."""
+    attempted_at: Instant = NEVER
+    delivered_at: Instant = NEVER
+    failures: int = 0
+    """The number of consecutive failed attempts."""
+    error: str = ""
+    """The reason why the last attempt failed, or empty if it succeeded."""
+    dropped: int = 0
+    """The number of transitions that the receiver rejected since the last delivery, and that are no longer retried."""
+    version: Version = Version(0)
+
+    @property
+    def id(self) -> str:
+        return self.name
+
+
+def is_webhook_name(text: str) -> bool:
+    """Return True if `text` is a valid webhook name. Any other text may be a misplaced URL, and must not be repeated."""
+    return _WEBHOOK_NAME_PATTERN.fullmatch(text) is not None

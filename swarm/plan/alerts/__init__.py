@@ -1,0 +1,1 @@
+"""Decides when alerts fire and are resolved, and what is posted to which webhook. Pure."""

@@ -1,0 +1,246 @@
+"""Evaluates the alert conditions. Each is a pure function of the store, for one object at one instant.
+
+A condition reports a `Problem` or `Healthy`, together with how long that result must last before it counts.
+`planner.py` runs the timers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeAlias
+
+from attrs import frozen
+
+from swarm.model.alerts import AlertKind
+from swarm.model.cron.runs import JobRun, RunState
+from swarm.model.ids import Instant, NodeId, ServiceId
+from swarm.model.objects import Service, Task
+from swarm.model.placement_reasons import ReasonCode
+from swarm.model.specs import Global, Replicated
+from swarm.model.stacks import ReleaseKind, ReleaseResult
+from swarm.model.states import NodeState, TaskState
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.plan.alerts.disks import describe_low_disk
+from swarm.plan.cron.history import SCHEDULE_STOPPED_SKIP_REASON
+from swarm.plan.volumes.explain import format_span
+from swarm.plan.volumes.replica_health import assess_replicas
+from swarm.plan.volumes.replication import find_replication_error
+
+NODE_GRACE_S = 15.0
+"""Seconds for which a node must be DOWN. They come on top of the missed heartbeats that made it DOWN."""
+SERVICE_GRACE_S = 60.0
+"""Seconds for which a service must lack a running task. A restart or a stop-first update takes less."""
+SERVICE_STARTUP_GRACE_S = 600.0
+"""The grace period while a task's first attempt is in progress. An image pull or a start period may take minutes."""
+DISK_GRACE_S = 60.0
+COPY_GRACE_S = 120.0
+"""Seconds for which a copy must be overdue. After an outage of the whole cluster, replication needs time to catch up."""
+FIRST_COPY_GRACE_S = 900.0
+"""Seconds for which a replicated volume may have no copy at all while no transfer is making progress."""
+RECOVERY_HOLD_S = 60.0
+"""Seconds for which a node, a service or a disk must be healthy again before its alert is resolved.
+
+It exceeds the uptime that resets a task's restart backoff, so a crash loop with long delays stays one alert.
+"""
+RUN_RECOVERY_HOLD_S = 90.0
+"""The recovery period of jobs. It exceeds the shortest schedule, so a job that fails every other minute raises one alert."""
+
+
+@frozen
+class Problem:
+    """The result of a condition that is met. The alert fires once the problem has lasted for `grace_s` seconds."""
+
+    name: str
+    text: str
+    grace_s: float = 0.0
+    revision: int = 0
+    """The revision of the object's spec. The grace period starts over when it changes."""
+    occurrence: int = 0
+    """See `Alert.occurrence`."""
+
+
+@frozen
+class Healthy:
+    """The result of a condition that is not met. A firing alert is resolved once this has lasted for `hold_s` seconds."""
+
+    resolution: str
+    hold_s: float = 0.0
+    may_relapse: bool = False
+    """Whether a running grace period continues during `hold_s`. The brief uptimes of a crash loop must not reset it."""
+    expires_at: Instant | None = None
+    """The time at which the result may change even if the store does not."""
+
+
+Evaluation: TypeAlias = Problem | Healthy | None
+"""The result of a condition. None means that the store does not tell, so the alert stays as it is."""
+
+
+def evaluate_node(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a node that is down."""
+    node, name = view.node(NodeId(id)), format_node_name(view, NodeId(id))
+    if node is None:
+        return Healthy("the node was removed")
+    if node.status.state is NodeState.DOWN:
+        return Problem(name, _append_reason(f"node {name} is down", node.status.message), NODE_GRACE_S)
+    return Healthy("the node is ready again", RECOVERY_HOLD_S) if node.status.state is NodeState.READY else None
+
+
+def evaluate_disks(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a node that has a nearly full disk."""
+    node, name = view.node(NodeId(id)), format_node_name(view, NodeId(id))
+    if node is None:
+        return Healthy("the node was removed")
+    if not node.description.low_disks:
+        return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)
+    disks = "; ".join(map(describe_low_disk, node.description.low_disks))
+    return Problem(name, f"a disk of node {name} is nearly full: {disks}", DISK_GRACE_S)
+
+
+def evaluate_service(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a service that should have a running task and has none. Jobs are never reported."""
+    service = view.service(ServiceId(id))
+    if service is None:
+        return Healthy("the service was removed")
+    mode = service.spec.mode
+    if not isinstance(mode, Replicated | Global) or mode == Replicated(0):
+        return Healthy("the service was scaled to 0")
+    # The search ends at the first running task, so a healthy service costs little regardless of its size.
+    tasks = view.tasks_of_service(service.id)
+    running = next((task for task in tasks if task.is_up and not _is_on_down_node(view, task)), None)
+    if running is not None:
+        return Healthy("the service is running again", RECOVERY_HOLD_S, may_relapse=running.restarts > 0)
+    newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}.values()
+    if newest and all(map(_has_finished_for_good, newest)):
+        return Healthy("the service's tasks have completed")
+    if isinstance(mode, Global) and not any(_is_missed_on_its_node(view, task) for task in newest):
+        return Healthy("no node is eligible for the service", RECOVERY_HOLD_S)
+    is_starting = any(_is_first_attempt_in_progress(view, task) for task in newest)
+    name = service.spec.name
+    text = _append_reason(f"service {name} has no running task", _explain_outage(view, tasks))
+    return Problem(name, text, SERVICE_STARTUP_GRACE_S if is_starting else SERVICE_GRACE_S, service.revision)
+
+
+def _is_on_down_node(view: StoreView, task: Task) -> bool:
+    node = view.node(task.node_id)
+    return node is not None and node.status.state is NodeState.DOWN
+
+
+def _has_finished_for_good(task: Task) -> bool:
+    return task.status.state is TaskState.COMPLETE and task.has_reason(ReasonCode.NOT_RESTARTED)
+
+
+def _has_failed(task: Task) -> bool:
+    return task.status.state in (TaskState.FAILED, TaskState.REJECTED)
+
+
+def _is_missed_on_its_node(view: StoreView, task: Task) -> bool:
+    """Return True unless a global service's task was stopped on purpose, by a drain or a constraint."""
+    return task.is_live or _has_failed(task) or _is_on_down_node(view, task)
+
+
+def _is_first_attempt_in_progress(view: StoreView, task: Task) -> bool:
+    return task.is_live and task.is_on_node and not task.restarts and not _is_on_down_node(view, task)
+
+
+def _explain_outage(view: StoreView, tasks: Iterable[Task]) -> str:
+    """Return the most useful reason why none of the tasks is running, or an empty string."""
+    newest_first = sorted(tasks, key=lambda task: -task.created_at)
+    for task in newest_first:
+        if task.is_live and task.wait_text:
+            return task.wait_text
+        if task.status.error and (task.is_live or _has_failed(task)):
+            return task.status.error
+        if task.is_on_node and _is_on_down_node(view, task):
+            return f"node {format_node_name(view, task.node_id)} is down"
+    return ""
+
+
+def evaluate_release(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a stack whose last deploy or rollback failed, even if the stack has returned to the release before it."""
+    if view.stacks.get(id) is None:
+        return Healthy("the stack was removed")
+    for release in reversed(view.stacks.list_releases(id)):
+        if release.kind not in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK) or release.result is ReleaseResult.CANCELED:
+            continue
+        if release.error:
+            text = f"release {release.number} of stack {id} failed: {release.error}"
+            return Problem(id, text, occurrence=release.number)
+        if release.result is ReleaseResult.SUCCEEDED:
+            return Healthy(f"release {release.number} succeeded")
+    return None
+
+
+def evaluate_failed_run(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a job whose last scheduled run failed. Any later run that completes ends the problem, even a manual one."""
+    job = view.service(ServiceId(id))
+    if job is None or job.spec.schedule is None:
+        return Healthy("the job or its schedule was removed")
+    run = _find_last_run(
+        job, lambda run: run.state is RunState.COMPLETED or (run.state is RunState.FAILED and bool(run.due_at))
+    )
+    if run is None:
+        return None
+    if run.state is RunState.COMPLETED:
+        return Healthy(f"run {run.number} completed", RUN_RECOVERY_HOLD_S)
+    return Problem(job.spec.name, _append_reason(f"scheduled run {run.number} of job {job.spec.name} failed", run.note))
+
+
+def evaluate_missed_run(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a job whose last scheduled run was skipped. Any later run that starts ends the problem."""
+    job = view.service(ServiceId(id))
+    if job is None or job.spec.schedule is None:
+        return Healthy("the job or its schedule was removed")
+    if job.spec.schedule.is_paused:
+        return Healthy("the schedule was paused")
+    run = _find_last_run(job, lambda run: bool(run.number) or _was_missed(run))
+    if run is None:
+        return None
+    if run.state is not RunState.SKIPPED:
+        return Healthy(f"run {run.number} started", RUN_RECOVERY_HOLD_S)
+    return Problem(job.spec.name, _append_reason(f"job {job.spec.name} missed a scheduled run", run.note))
+
+
+def _was_missed(run: JobRun) -> bool:
+    return run.state is RunState.SKIPPED and run.note != SCHEDULE_STOPPED_SKIP_REASON
+
+
+def _find_last_run(job: Service, is_relevant: Callable[[JobRun], bool]) -> JobRun | None:
+    return next(filter(is_relevant, reversed(job.runs)), None)
+
+
+def evaluate_copies(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a replicated volume whose newest copy is too old, or whose first copy does not arrive."""
+    volume = view.volumes.get_by_name(id)
+    health = None if volume is None or volume.is_unlisted else assess_replicas(view, volume)
+    if volume is None or health is None:
+        return Healthy("the volume was removed or is no longer copied")
+    # A copy on a node that is down is not overdue until it is too old; that node has an alert of its own.
+    copied_at = max((copy.at for copy in health.available or volume.copies.kept), default=None)
+    if copied_at is None:
+        round = volume.copies.round
+        is_transferring = round is not None and not round.error
+        text = f"volume {volume.name} has no copy"
+        grace_s = FIRST_COPY_GRACE_S + (health.stale_after_s if is_transferring else 0.0)
+    elif now < (overdue_at := Instant(copied_at + health.stale_after_s)):
+        return Healthy("the volume has a recent copy again", expires_at=overdue_at)
+    else:
+        text = f"the newest copy of volume {volume.name} is {format_span(now - copied_at)} old"
+        grace_s = COPY_GRACE_S
+    return Problem(volume.name, _append_reason(text, find_replication_error(view, volume)), grace_s)
+
+
+def _append_reason(text: str, reason: str) -> str:
+    return f"{text}: {reason}" if reason else text
+
+
+CONDITIONS: Final[Mapping[str, Callable[[StoreView, str, Instant], Evaluation]]] = {
+    AlertKind.NODE_DOWN: evaluate_node,
+    AlertKind.SERVICE_DOWN: evaluate_service,
+    AlertKind.RELEASE_FAILED: evaluate_release,
+    AlertKind.RUN_FAILED: evaluate_failed_run,
+    AlertKind.RUN_MISSED: evaluate_missed_run,
+    AlertKind.DISK_LOW: evaluate_disks,
+    AlertKind.COPY_OVERDUE: evaluate_copies,
+}
+"""The condition of each kind of alert. It takes the store key of the object to evaluate."""

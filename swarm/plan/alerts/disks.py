@@ -1,0 +1,40 @@
+"""Decides which of a node's disks are nearly full. Pure.
+
+A node reports only its nearly full disks, with the figures from the time at which each crossed the threshold. Reporting
+every measurement would write to the Raft log, and wake the scheduler, whenever a task writes a file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.model.specs import DiskSpace
+
+FREE_SPACE_RATIO_MIN = 0.1
+FREE_BYTES_SUFFICIENT = 10 << 30
+"""The free space at which a disk is never nearly full, however large it is."""
+FREE_INODE_RATIO_MIN = 0.05
+RECOVERY_FACTOR = 1.25
+"""The factor by which a nearly full disk must exceed the thresholds to recover, so that it does not flap around them."""
+
+
+def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace]) -> tuple[DiskSpace, ...]:
+    """Return the disks to report as nearly full, given new measurements and the previous report."""
+    previous = {disk.path: disk for disk in reported}
+    low = []
+    for disk in measured:
+        factor = RECOVERY_FACTOR if disk.path in previous else 1.0
+        if _lacks_space(disk, factor) or disk.free_inodes < factor * FREE_INODE_RATIO_MIN * disk.inodes:
+            low.append(previous.get(disk.path, disk))
+    return tuple(low)
+
+
+def describe_low_disk(disk: DiskSpace) -> str:
+    """Describe what a nearly full disk is short of: space, or else inodes."""
+    if _lacks_space(disk, 1.0):
+        return f"{disk.path} has {disk.free_bytes / 2**20:,.0f} MiB of {disk.size_bytes / 2**20:,.0f} MiB free"
+    return f"{disk.path} has {disk.free_inodes:,} of {disk.inodes:,} inodes free"
+
+
+def _lacks_space(disk: DiskSpace, factor: float) -> bool:
+    return disk.free_bytes < factor * min(FREE_SPACE_RATIO_MIN * disk.size_bytes, FREE_BYTES_SUFFICIENT)

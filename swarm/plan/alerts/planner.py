@@ -1,0 +1,218 @@
+"""Fires and resolves alerts by applying grace periods and hysteresis to the results of `conditions.py`.
+
+    healthy --a problem lasts for its grace period--> firing --health lasts for its hold period--> resolved
+
+Only the two transitions are stored. The timers are in the leader's memory, so a problem that passes writes nothing, and
+a new leader starts them over: a leader change can delay a transition, but never causes or repeats one.
+
+This planner is not in `plan/planners.py`, because alerts have no effect on what a dry run or a replay predicts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from heapq import nsmallest
+from itertools import count
+
+from attrs import define, evolve, field
+
+from swarm.model.alerts import Alert, AlertKind
+from swarm.model.changes import Change, Create, Delete, Kind, Update
+from swarm.model.events import Event
+from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.stacks import Release, Stack
+from swarm.model.states import NodeState
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.model.versions import ALERTS_VERSION
+from swarm.plan.alerts.conditions import CONDITIONS, Evaluation, Healthy, Problem
+from swarm.plan.base import Plan
+from swarm.plan.quarantine import working_on
+
+RESOLVED_ALERTS_MAX = 1_000
+"""The number of resolved alerts that are kept, for `swarm alert status --all` and for webhooks that are behind."""
+ALERT_TEXT_BYTES_MAX = 300
+"""The maximum size of an alert's description in UTF-8. A task's error may be much longer."""
+ALERT_NAME_BYTES_MAX = 128
+"""The maximum size of an object's name in an alert. A node reports its own hostname, which may be any text."""
+RECHECK_INTERVAL_S = 60.0
+"""The maximum number of seconds between evaluations of an object that has a problem. This covers the changes that mark
+no key dirty, such as a task that stops making progress or the upgrade of the last older manager.
+"""
+_NODE_TASKS = "node-tasks"
+"""The prefix of a key that stands for all services that have a task on a node."""
+
+
+@define
+class _Timers:
+    """The timers of one condition for one object."""
+
+    problem_since: Instant | None = None
+    revision: int = 0
+    healthy_since: Instant | None = None
+
+
+@define
+class AlertsMemory:
+    """The state that the `alert-conditions` planner keeps between calls. It is modified in place."""
+
+    timers: dict[str, _Timers] = field(factory=dict)
+    """The timers by key. Objects that are healthy and have no firing alert have no entry."""
+    quarantined_ids: frozenset[str] = frozenset()
+
+
+class AlertsPlanner:
+    """The `alert-conditions` planner. Its keys have the form `KIND/OBJECT_ID`."""
+
+    name = "alert-conditions"
+    slice_keys = 100
+
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[AlertsMemory, Iterable[str]]:
+        """Return the initial memory and the keys of all objects, including removed ones that still have a firing alert."""
+        objects = (*view.nodes(), *view.services(), *view.stacks.all(), *view.volumes.all())
+        keys = [key for object in objects for key in _list_object_keys(object)]
+        keys += [f"{alert.kind}/{alert.object_id}" for alert in view.alerts.list_firing() if alert.kind in CONDITIONS]
+        return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), keys
+
+    def dirty(self, event: Event, memory: AlertsMemory) -> Iterable[str]:
+        """Return the keys of the conditions whose result the event may change."""
+        object = event.object
+        if isinstance(object, Task):
+            if object.job_iteration is not None:
+                return ()
+            # A global service needs no running task until it gets its first task.
+            is_relevant = _is_up(event.before) != _is_up(event.after) or (event.before is None and not object.slot)
+            return (f"{AlertKind.SERVICE_DOWN}/{object.service_id}",) if is_relevant else ()
+        keys = _list_object_keys(object)
+        if isinstance(object, Node) and _is_down(event.before) != _is_down(event.after):
+            return (*keys, f"{_NODE_TASKS}/{object.id}")
+        # A job that has just lost its schedule may still have a firing alert.
+        return (*keys, *_list_object_keys(event.before)) if isinstance(object, Service) else keys
+
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: AlertsMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[AlertsMemory]:
+        """Fire and resolve the alerts whose timers have expired, in one transaction."""
+        changes: list[Change] = []
+        wake: dict[str, Instant] = {}
+        again: dict[str, None] = {}
+        numbers = count(view.alerts.last_number + 1)
+        for key in keys:
+            kind, _, id = key.partition("/")
+            if kind == _NODE_TASKS:
+                tasks = (task for task in view.tasks_of_node(NodeId(id)) if task.is_on_node)
+                again |= {f"{AlertKind.SERVICE_DOWN}/{task.service_id}": None for task in tasks}
+                continue
+            if id in memory.quarantined_ids:
+                continue
+            with working_on(id):
+                result = CONDITIONS[kind](view, id, now)
+            alert = view.alerts.get_firing(kind, id)
+            if alert is not None and isinstance(result, Problem) and result.occurrence != alert.occurrence:
+                changes.append(_resolve_alert(alert, "replaced by a newer alert", now, next(numbers)))
+                alert = None
+            due_at = _update_timers(memory, key, result, now, is_firing=alert is not None)
+            if due_at is not None and due_at <= now:
+                due_at = None
+                if isinstance(result, Problem):
+                    name, text = (
+                        sanitize_alert_text(result.name, ALERT_NAME_BYTES_MAX),
+                        sanitize_alert_text(result.text),
+                    )
+                    fired = Alert(ids.new(), kind, id, name, text, now, next(numbers), occurrence=result.occurrence)
+                    changes.append(Create(fired))
+                elif isinstance(result, Healthy) and alert is not None:
+                    changes.append(_resolve_alert(alert, result.resolution, now, next(numbers)))
+            recheck_at = Instant(now + RECHECK_INTERVAL_S) if key in memory.timers else None
+            expires_at = result.expires_at if isinstance(result, Healthy) else None
+            if times := [time for time in (due_at, recheck_at, expires_at) if time is not None]:
+                wake[key] = min(times)
+        # An older manager would halt on an alert. The timers stay expired, so the next recheck tries again.
+        if not changes or list_managers_without_alerts(view):
+            return Plan(memory, (), wake, tuple(again))
+        return Plan(memory, ((*changes, *_prune_resolved_alerts(view)),), wake, tuple(again))
+
+
+def _resolve_alert(alert: Alert, resolution: str, now: Instant, number: int) -> Update:
+    return Update(evolve(alert, resolved_at=now, resolved_number=number, resolution=resolution))
+
+
+def _update_timers(
+    memory: AlertsMemory, key: str, result: Evaluation, now: Instant, *, is_firing: bool
+) -> Instant | None:
+    """Record a condition's result. Return the time at which the alert fires or is resolved if the result lasts, or None
+    if no transition is ahead.
+    """
+    timers = memory.timers.pop(key, None) or _Timers()
+    if isinstance(result, Problem):
+        # A start time in the future means that the clock was set back.
+        if timers.problem_since is None or timers.problem_since > now or timers.revision != result.revision:
+            timers.problem_since, timers.revision = now, result.revision
+        timers.healthy_since = None
+        memory.timers[key] = timers
+        return None if is_firing else Instant(timers.problem_since + result.grace_s)
+    if result is None:
+        return None
+    if timers.healthy_since is None or timers.healthy_since > now:
+        timers.healthy_since = now
+    recovered_at = Instant(timers.healthy_since + result.hold_s)
+    if is_firing:
+        timers.problem_since = None  # a problem after the resolution gets a full grace period
+    if is_firing or (result.may_relapse and timers.problem_since is not None and now < recovered_at):
+        memory.timers[key] = timers
+        return recovered_at
+    return None
+
+
+def _list_object_keys(object: object) -> tuple[str, ...]:
+    """Return the keys of the conditions that apply to a stored object."""
+    match object:
+        case Node(id=id):
+            return f"{AlertKind.NODE_DOWN}/{id}", f"{AlertKind.DISK_LOW}/{id}"
+        case Service(id=id) if object.spec.schedule is not None:
+            return f"{AlertKind.RUN_FAILED}/{id}", f"{AlertKind.RUN_MISSED}/{id}"
+        case Service(id=id):
+            return (f"{AlertKind.SERVICE_DOWN}/{id}",)
+        case Stack(name=name) | Release(stack=name):
+            return (f"{AlertKind.RELEASE_FAILED}/{name}",)
+        case Volume():
+            return (f"{AlertKind.COPY_OVERDUE}/{object.id}",)
+    return ()
+
+
+def _is_up(task: object) -> bool:
+    return isinstance(task, Task) and task.is_up
+
+
+def _is_down(node: object) -> bool:
+    return isinstance(node, Node) and node.status.state is NodeState.DOWN
+
+
+def _prune_resolved_alerts(view: StoreView) -> Iterator[Delete]:
+    """Yield the deletions of the resolved alerts that exceed `RESOLVED_ALERTS_MAX`, earliest resolution first."""
+    excess = len(view.alerts.all()) - len(view.alerts.list_firing()) - RESOLVED_ALERTS_MAX
+    if excess > 0:
+        resolved = (alert for alert in view.alerts.all() if not alert.is_firing)
+        for alert in nsmallest(excess, resolved, key=lambda alert: alert.resolved_number):
+            yield Delete(Kind.ALERT, alert.id)
+
+
+def list_managers_without_alerts(view: StoreView) -> list[str]:
+    """Return the names of the Raft members that are too old to store alerts.
+
+    An older worker that was promoted does not count. The leader never admits it, and it must not silence all alerts.
+    """
+    return [
+        format_node_name(view, node.id)
+        for node in view.nodes()
+        if node.manager is not None and node.description.hostname and node.description.version < ALERTS_VERSION
+    ]
+
+
+def sanitize_alert_text(text: str, bytes_max: int = ALERT_TEXT_BYTES_MAX) -> str:
+    """Return the text as one line of printable characters that takes at most `bytes_max` bytes in UTF-8."""
+    encoded = "".join(char if char.isprintable() else " " for char in text[: bytes_max + 1]).encode()
+    if len(encoded) <= bytes_max:
+        return encoded.decode()
+    return encoded[: bytes_max - len("...")].decode(errors="ignore") + "..."
