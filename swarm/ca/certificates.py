@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from swarm.ca.identity import Peer, PeerRole
+from swarm.ca.identity import CREDENTIAL_ID_LENGTH, LOGIN_CREDENTIAL_PREFIX, TOKEN_CREDENTIAL_PREFIX, Peer, PeerRole
 from swarm.ca.signing import SERIAL_RANDOM_BYTES as SERIAL_RANDOM_BYTES
 from swarm.ca.signing import CertificateError as CertificateError
 from swarm.ca.signing import (
@@ -56,6 +56,12 @@ ORG_UNITS_BY_ROLE = {
     PeerRole.PERSON: "swarm-person",
 }
 _ROLES_BY_ORG_UNIT = {unit: role for role, unit in ORG_UNITS_BY_ROLE.items()}
+_TOKEN_ORG_UNIT_PREFIX = "swarm-token-"
+"""The start of the OU of a user's certificate that was issued for an access token. The token's ID follows.
+
+An extension would not do: a manager that predates access tokens would ignore it, and accept the certificate as a login
+that outlives the token. Such a manager rejects an unknown OU.
+"""
 MANAGER_SERVER_NAME = ORG_UNITS_BY_ROLE[PeerRole.MANAGER]
 """The TLS server name that clients expect from a manager. Only manager certificates contain this name, so a worker
 cannot pose as a manager.
@@ -134,7 +140,7 @@ class CertificateAuthority:
 
     def issue(
         self, request_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole, expiry_s: float, serial: bytes,
-        now: float, not_before: float = 0.0,
+        now: float, not_before: float = 0.0, token_id: str = "",
     ) -> bytes:  # fmt: skip
         """Issue a leaf certificate for the request's public key, as PEM. The identity comes only from the arguments.
 
@@ -150,7 +156,7 @@ class CertificateAuthority:
         not_after = min(now + max(expiry_s, LEAF_LIFETIME_MIN_S), self.expires_at)
         builder = (
             x509.CertificateBuilder()
-            .subject_name(_build_subject(node_id, unit, cluster_id))
+            .subject_name(_build_subject(node_id, format_org_unit(role, token_id), cluster_id))
             .issuer_name(self._root.subject)
             .public_key(public)
             .serial_number(make_serial_number(serial))
@@ -165,6 +171,12 @@ class CertificateAuthority:
             .add_extension(build_authority_key_id(self._root), critical=False)
         )
         return sign_certificate(builder, self._key).public_bytes(serialization.Encoding.PEM)
+
+
+def format_org_unit(role: PeerRole, token_id: str = "") -> str:
+    """Return the OU of a certificate. `token_id` names the access token that a user's certificate is issued for."""
+    assert role is PeerRole.PERSON or not token_id, "only users have access tokens"
+    return _TOKEN_ORG_UNIT_PREFIX + token_id if token_id else ORG_UNITS_BY_ROLE[role]
 
 
 def verify_chain(chain_pem: bytes, root_pem: bytes, now: float, *, grace_s: float = 0.0) -> Peer:
@@ -314,7 +326,11 @@ def _parse_lazy_fields(certificate: x509.Certificate) -> x509.Certificate:
 
 def _extract_peer(leaf: x509.Certificate) -> Peer:
     unit = _get_subject_attribute(leaf, NameOID.ORGANIZATIONAL_UNIT_NAME, "OU")
-    role = _ROLES_BY_ORG_UNIT.get(unit)
+    role, credential = _ROLES_BY_ORG_UNIT.get(unit), ""
+    if role is PeerRole.PERSON:
+        credential = LOGIN_CREDENTIAL_PREFIX + hash_public_key(leaf)[:CREDENTIAL_ID_LENGTH]
+    elif unit.startswith(_TOKEN_ORG_UNIT_PREFIX) and (token_id := unit.removeprefix(_TOKEN_ORG_UNIT_PREFIX)):
+        role, credential = PeerRole.PERSON, TOKEN_CREDENTIAL_PREFIX + token_id
     if role is None:
         raise CertificateError(
             f"the certificate's role (OU) is {unit!r}, not one of {', '.join(sorted(_ROLES_BY_ORG_UNIT))}"
@@ -325,6 +341,7 @@ def _extract_peer(leaf: x509.Certificate) -> Peer:
         cluster_id=_get_subject_attribute(leaf, NameOID.ORGANIZATION_NAME, "O"),
         expires_at=leaf.not_valid_after_utc.timestamp(),
         valid_from=leaf.not_valid_before_utc.timestamp(),
+        credential=credential,
     )
 
 

@@ -20,6 +20,7 @@ from swarm.ca.certificates import (
     CertificateError,
     encode_certificate_public_key,
     encode_csr_public_key,
+    format_org_unit,
     is_signed_by,
     load_certificates,
     normalize_bundle,
@@ -34,24 +35,32 @@ CROSS_SIGN_PROFILE = "CA"
 REASON_LENGTH_MAX = 300
 
 
-def build_leaf_request(csr_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole) -> bytes:
+def build_leaf_request(csr_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole, token_id: str = "") -> bytes:
     """Return the body of a CFSSL request for a node's certificate."""
     unit = ORG_UNITS_BY_ROLE[role]
     return _encode_request(
         hosts=[unit, node_id] + ([ROOT_COMMON_NAME] if role is PeerRole.MANAGER else []),
         certificate_request=csr_pem.decode("ascii"),
-        subject={"CN": node_id, "names": [{"OU": unit, "O": cluster_id}]},
+        subject={"CN": node_id, "names": [{"OU": format_org_unit(role, token_id), "O": cluster_id}]},
         profile="",
     )
 
 
 def parse_leaf_response(
-    response: bytes, csr_pem: bytes, root_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole, now: float
+    response: bytes,
+    csr_pem: bytes,
+    root_pem: bytes,
+    *,
+    node_id: str,
+    cluster_id: str,
+    role: PeerRole,
+    now: float,
+    token_id: str = "",
 ) -> bytes:
     """Return the node's certificate from a CFSSL response, as PEM. Raises `CertificateError` unless it matches the request."""
     pem = _extract_certificate(response)
     peer = verify_chain(pem, root_pem, now)
-    if (peer.node_id, peer.cluster_id, peer.role) != (node_id, cluster_id, role):
+    if (peer.node_id, peer.cluster_id, peer.role, peer.token_id) != (node_id, cluster_id, role, token_id):
         raise CertificateError("the certificate's node, cluster or role differs from the request")
     if encode_certificate_public_key(pem) != encode_csr_public_key(csr_pem):
         raise CertificateError("the certificate's public key differs from the request")

@@ -6,6 +6,11 @@ from enum import StrEnum
 
 from attrs import frozen
 
+TOKEN_CREDENTIAL_PREFIX = "token/"
+LOGIN_CREDENTIAL_PREFIX = "login/"
+CREDENTIAL_ID_LENGTH = 12
+"""The number of hex digits in the ID of an access token or a login."""
+
 
 class PeerRole(StrEnum):
     """The role of a caller.
@@ -38,6 +43,16 @@ class Peer:
     """The time at which the certificate becomes valid. If a node has two certificates, the certificate with the later
     start time was issued more recently.
     """
+    credential: str = ""
+    """The credential of a user, as `token/ID` or `login/ID`. Empty for other callers, and for a login whose request an
+    older manager has forwarded.
+    """
+
+    @property
+    def token_id(self) -> str:
+        """The ID of the access token that the certificate was issued for, or an empty string."""
+        is_token = self.credential.startswith(TOKEN_CREDENTIAL_PREFIX)
+        return self.credential.removeprefix(TOKEN_CREDENTIAL_PREFIX) if is_token else ""
 
 
 ANONYMOUS = Peer(PeerRole.ANONYMOUS)

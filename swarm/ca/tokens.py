@@ -17,6 +17,8 @@ from swarm.ca.certificates import normalize_bundle
 from swarm.ca.identity import PeerRole
 
 JOIN_TOKEN_PREFIX = "SWARM-1"
+ACCESS_TOKEN_PREFIX = f"{JOIN_TOKEN_PREFIX}-ACCESS"
+"""The prefix of a user's access token. It extends the join token's prefix, so whatever masks one also masks the other."""
 DIGEST_LENGTH = 50
 """The length of a SHA-256 digest in base 36."""
 SECRET_LENGTH = 25
@@ -72,6 +74,8 @@ def parse_token(text: str) -> JoinToken:
         raise TokenError(f"the join token is empty; {_TOKEN_HINT}")
     if token.upper().startswith("SWMTKN-"):
         raise TokenError(f"this join token is for Docker Swarm, not for this cluster; {_TOKEN_HINT}")
+    if token.startswith(ACCESS_TOKEN_PREFIX):
+        raise TokenError(f"this is a user's access token, not a join token; {_TOKEN_HINT}")
     if not token.startswith(JOIN_TOKEN_PREFIX + "-"):
         raise TokenError(f"a join token must start with {JOIN_TOKEN_PREFIX}-; {_TOKEN_HINT}")
     parts = token[len(JOIN_TOKEN_PREFIX) + 1 :].split("-")
@@ -86,6 +90,28 @@ def parse_token(text: str) -> JoinToken:
     if not all(character in _BASE36_DIGITS for character in digest + secret):
         raise TokenError(f"the join token contains invalid characters; {_TOKEN_HINT}")
     return JoinToken(digest, secret)
+
+
+def format_access_token(token: JoinToken) -> str:
+    """Return the text of an access token, which has the same two parts as a join token."""
+    return f"{ACCESS_TOKEN_PREFIX}-{token.digest}-{token.secret}"
+
+
+def is_access_token(text: str) -> bool:
+    """Return whether the text begins like an access token, ignoring surrounding whitespace and quotes."""
+    return text.strip().strip("'\"").startswith(ACCESS_TOKEN_PREFIX)
+
+
+def parse_access_token(text: str) -> JoinToken:
+    """Parse an access token, ignoring surrounding whitespace and quotes. Raises `TokenError` if it is malformed."""
+    if not is_access_token(text):
+        raise TokenError(f"an access token starts with {ACCESS_TOKEN_PREFIX}-; create one with `swarm user token NAME`")
+    try:
+        return parse_token(text.replace(ACCESS_TOKEN_PREFIX, JOIN_TOKEN_PREFIX, 1))
+    except TokenError:
+        raise TokenError(
+            "the access token is truncated or has extra characters; copy the whole line that `swarm user token` printed"
+        ) from None
 
 
 def check_token_matches_root(token: JoinToken, root_pem: bytes) -> None:

@@ -94,6 +94,8 @@ class AuditRecord:
     """The author's display name, with the node ID replaced by the node's name at that time. Set by the leader."""
     index: Version = Version(0)
     """The index of the Raft entry that committed the record. Set by the store."""
+    credential: str = ""
+    """The login or access token with which a user sent the request, as `login/ID` or `token/ID`."""
 
     @property
     def principal(self) -> str:
@@ -105,7 +107,8 @@ class AuditRecord:
     def size_bytes(self) -> int:
         """An upper bound for the record's encoded size."""
         texts = (self.author, self.source, self.action, self.detail, self.user, *self.objects)
-        return _RECORD_OVERHEAD_BYTES + sum(len(text.encode()) + 3 for text in texts)
+        # A record without a credential must have the same size as on an older manager, since sizes decide evictions.
+        return _RECORD_OVERHEAD_BYTES + sum(len(text.encode()) + 3 for text in texts) + len(self.credential.encode())
 
 
 @union_tag("AuditPage")
@@ -159,6 +162,7 @@ def sanitize_record(record: AuditRecord) -> AuditRecord:
         objects=tuple(map(_sanitize_text, record.objects[:most])),
         detail=_sanitize_text(detail, DETAIL_LENGTH_MAX),
         user=_sanitize_text(record.user),
+        credential=_sanitize_text(record.credential),
     )
 
 
@@ -185,5 +189,8 @@ def format_record(record: AuditRecord) -> str:
     """Return the record as one line for a log. Control characters in users' text are escaped."""
     head = " ".join([record.user or record.author or ANONYMOUS_USER, record.action, *record.objects])
     repeats = f" x{record.count}" if record.count > 1 else ""
-    line = f"{head} from {record.source}: {record.result}{repeats}" + (f": {record.detail}" if record.detail else "")
+    credential = f" with {record.credential}" if record.credential else ""
+    line = f"{head} from {record.source}{credential}: {record.result}{repeats}" + (
+        f": {record.detail}" if record.detail else ""
+    )
     return line if line.isprintable() else line.encode("unicode_escape").decode()

@@ -54,6 +54,43 @@ class QuotaUsage:
 
 
 @frozen
+class AccessToken:
+    """A reusable credential of a user, meant for CI. The managers store only the digest of its secret."""
+
+    id: str
+    digest: str = field(repr=False)
+    expires_at: Instant
+    description: str = ""
+    created_at: Instant = Instant(0.0)
+    created_by: str = ""
+    last_used_at: Instant = Instant(0.0)
+    """The time of the last use that was written to the store, or 0. See `plan/access/credential_usage.py`."""
+
+
+@frozen
+class LoginRecord:
+    """A machine on which a user is logged in. The record is informational: the certificate alone grants access."""
+
+    id: str
+    """A prefix of the digest of the machine's public key, which stays the same when the certificate is renewed."""
+    expires_at: Instant
+    last_used_at: Instant
+
+
+@frozen
+class CredentialUse:
+    """The last request that a manager has seen from one login or access token."""
+
+    user: str
+    credential: str
+    """The credential, as `token/ID` or `login/ID`."""
+    at: Instant
+    valid_from: Instant = Instant(0.0)
+    """The start of the validity of the certificate, or 0 if it is not known."""
+    expires_at: Instant = Instant(0.0)
+
+
+@frozen
 class User:
     """A user who may access the cluster. The name never changes."""
 
@@ -75,6 +112,8 @@ class User:
     created_at: Instant = Instant(0.0)
     created_by: str = ""
     quota: Quota | None = None
+    access_tokens: tuple[AccessToken, ...] = ()
+    logins: tuple[LoginRecord, ...] = ()
 
     @property
     def capped_resources(self) -> tuple[str, ...]:

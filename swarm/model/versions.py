@@ -120,6 +120,10 @@ nearly full disks.
 """
 RELEASES_VERSION = 9
 """The version that added stacks and their releases to the store. Older managers do not know these objects."""
+ACCESS_TOKENS_VERSION = 9
+"""The version that added users' access tokens, login records, and credentials in audit records. Only managers need to
+support it.
+"""
 VERSION = RELEASES_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -270,6 +274,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, USER_ACCOUNTS_VERSION if change.object.people else FIRST_PROTOCOL_VERSION)
                 has_quotas = any(user.quota for user in change.object.people)
                 version = max(version, ACCESS_CONTROL_VERSION if has_quotas else FIRST_PROTOCOL_VERSION)
+                has_tokens = any(user.access_tokens for user in change.object.people)
+                version = max(version, ACCESS_TOKENS_VERSION if has_tokens else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Node) and change.object.spec.refuses:
                 version = max(version, REFUSED_PRIVILEGES_VERSION)
             if isinstance(change.object, Node) and change.object.spec.stops_stuck:

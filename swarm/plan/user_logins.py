@@ -16,10 +16,15 @@ CERTIFICATE_RESOLUTION_S = 1.0
 
 
 def revoke_logins(user: User, now: Instant) -> User:
-    """Return the user with no pending invitation, and with all certificates issued before `now` revoked."""
+    """Return the user with no pending invitation and no access tokens, and with all certificates issued before `now` revoked."""
     # If this clock is behind, `now` could even be earlier than `since`, which would undo a revocation.
     since = Instant(max(now, user.since + CERTIFICATE_RESOLUTION_S))
-    return evolve(require_invitation(user, now), since=since)
+    return evolve(drop_credentials(require_invitation(user, now)), since=since)
+
+
+def drop_credentials(user: User) -> User:
+    """Return the user without access tokens, which revokes them, and without the records of their logins."""
+    return evolve(user, access_tokens=(), logins=())
 
 
 def require_invitation(user: User, now: Instant) -> User:

@@ -52,6 +52,8 @@ class Caller:
     """
     audit: AuditedRequest | None = field(default=None, eq=False, repr=False)
     """The request to record in the audit log. The router sets it if the request's transactions must be audited."""
+    credential: str = ""
+    """The login or access token of a user. See `Peer.credential`."""
 
     @property
     def is_local_actor(self) -> bool:

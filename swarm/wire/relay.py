@@ -13,6 +13,7 @@ from threading import Thread
 import trio
 
 from swarm.ports.network.net import DialError, Net, Transport, TransportClosed
+from swarm.ports.storage.default_paths import ENVIRONMENT_CONTEXT
 from swarm.ports.storage.user_logins import UserLogin, load_login
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.local import LocalTransport
@@ -64,6 +65,8 @@ async def _dial_any_manager(login: UserLogin, net: Net) -> Transport:
         except DialError as error:
             problems[str(error)] = None
     hint = "if your login has expired, run `swarm user invite NAME` on a manager to get a new login command"
+    if login.name == ENVIRONMENT_CONTEXT:
+        hint = "check SWARM_ADDRESS, and run `swarm status` on a manager"
     raise SwarmError(
         ErrorCode.UNAVAILABLE, f"cannot connect to any manager of {login.name}: {'; '.join(problems)}", {"hint": hint}
     )

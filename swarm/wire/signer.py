@@ -40,27 +40,35 @@ async def issue_certificate(
     now: Instant,
     serial: bytes,
     post_to_ca: ExternalCaPost,
+    token_id: str = "",
 ) -> bytes:
     """Issue a PEM certificate for the CSR's key. During a root rotation, the cross-signed root certificate that peers
-    need is appended.
+    need is appended. `token_id` binds a user's certificate to an access token.
 
     Raises `CertificateError`, or UNAVAILABLE if no external CA signs the certificate.
     """
     link = b"" if cluster.rotation is None else cluster.rotation.cross_certificate
     if not cluster.active_signers:
-        return sign_with_root_key(cluster, csr_pem, node_id, role, now, serial)
-    body = cfssl.build_leaf_request(csr_pem, node_id=node_id, cluster_id=cluster.id, role=role)
+        return sign_with_root_key(cluster, csr_pem, node_id, role, now, serial, token_id)
+    body = cfssl.build_leaf_request(csr_pem, node_id=node_id, cluster_id=cluster.id, role=role, token_id=token_id)
 
     def parse_response(answer: bytes) -> bytes:
         return cfssl.parse_leaf_response(
-            answer, csr_pem, cluster.signing_root, node_id=node_id, cluster_id=cluster.id, role=role, now=now
+            answer,
+            csr_pem,
+            cluster.signing_root,
+            node_id=node_id,
+            cluster_id=cluster.id,
+            role=role,
+            now=now,
+            token_id=token_id,
         )
 
     return await try_external_cas(cluster.active_signers, body, cluster.signing_root, parse_response, post_to_ca) + link
 
 
 def sign_with_root_key(
-    cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now: Instant, serial: bytes
+    cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now: Instant, serial: bytes, token_id: str = ""
 ) -> bytes:
     """Issue a PEM certificate and chain for the CSR's key, signed with the managers' root key. Raises `CertificateError`."""
     rotation = cluster.rotation
@@ -76,6 +84,7 @@ def sign_with_root_key(
         # Managers that have not seen this certificate would reject it if it started earlier, even when this clock is
         # behind.
         not_before=cluster.certificates_since.get(node_id, 0.0),
+        token_id=token_id,
     )
     return leaf + link
 

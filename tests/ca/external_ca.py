@@ -36,14 +36,18 @@ def handle_sign_request(body: bytes, root: bytes, key: bytes, now: float) -> byt
     if asked["profile"] == "CA":
         return build_success_response(_cross_sign(request, asked["extensions"], root, key, now))
     (name,) = subject["names"]
-    role = next(role for role, unit in pki.ORG_UNITS_BY_ROLE.items() if unit == name["OU"])
-    return build_success_response(issue_leaf(request, subject["CN"], name["O"], role, root, key, now))
+    token_id = name["OU"].partition("swarm-token-")[2]
+    org_unit = "swarm-person" if token_id else name["OU"]
+    role = next(role for role, unit in pki.ORG_UNITS_BY_ROLE.items() if unit == org_unit)
+    return build_success_response(issue_leaf(request, subject["CN"], name["O"], role, root, key, now, token_id))
 
 
-def issue_leaf(request: bytes, node: str, cluster: str, role: PeerRole, root: bytes, key: bytes, now: float) -> bytes:
+def issue_leaf(
+    request: bytes, node: str, cluster: str, role: PeerRole, root: bytes, key: bytes, now: float, token_id: str = ""
+) -> bytes:
     """Issue a leaf certificate signed by this root."""
     return pki.CertificateAuthority(root, key).issue(
-        request, node_id=node, cluster_id=cluster, role=role, expiry_s=86400, serial=SERIAL, now=now
+        request, node_id=node, cluster_id=cluster, role=role, token_id=token_id, expiry_s=86400, serial=SERIAL, now=now
     )
 
 

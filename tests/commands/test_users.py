@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from swarm.commands.common.context import Context
-from swarm.commands.users import users
+from swarm.ca.tokens import ACCESS_TOKEN_PREFIX
+from swarm.commands.common.context import Context, resolve_socket_path
+from swarm.commands.local.log import read_log
+from swarm.commands.users import login, users
 from swarm.model.users import UserRole
 from swarm.wire.messages.users import Invitation, UserView
 
@@ -40,3 +44,50 @@ def test_stack_implies_deployer_role_only_if_no_role_is_given(
 
     users.add(Noting(""), "vera", role, stacks, None, "24h")
     assert asked == [access]
+
+
+@pytest.mark.parametrize("variable", ["SWARM_SOCKET", "SWARM_ADDRESS", "SWARM_CONTEXT", ""])
+def test_context_use_names_the_variable_that_overrides_it(
+    variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(os, "environ", {"XDG_CONFIG_HOME": str(tmp_path), variable: "elsewhere"})
+    login.use_context("local")
+    note = capsys.readouterr().err
+    assert f"{variable} is set and overrides" in note if variable else not note
+
+
+@pytest.mark.parametrize(
+    ("environment", "expected"),
+    [
+        ({"SWARM_TOKEN": f"{ACCESS_TOKEN_PREFIX}-x", "SWARM_ADDRESS": ""}, "SWARM_ADDRESS is empty"),
+        ({"SWARM_ADDRESS": "127.0.0.1:1"}, "SWARM_TOKEN is empty"),
+        ({"SWARM_ADDRESS": "manager", "SWARM_TOKEN": "x"}, "write HOST:PORT"),
+        ({"SWARM_ADDRESS": "127.0.0.1:1", "SWARM_TOKEN": "SWARM-1-x"}, "an access token starts with"),
+    ],
+)
+def test_incomplete_token_environment_never_falls_back_to_another_cluster(
+    environment: dict[str, str], expected: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(os, "environ", environment)
+    with pytest.raises(SystemExit):
+        resolve_socket_path(None)
+    assert expected in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("token", "expected"), [("SWARM-1-x", "user invite"), (ACCESS_TOKEN_PREFIX, "SWARM_ADDRESS")])
+def test_login_with_a_wrong_token_names_the_remedy_for_users(
+    token: str, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    with pytest.raises(SystemExit):
+        login.login("127.0.0.1:1", token, None)
+    assert expected in capsys.readouterr().err
+
+
+def test_log_from_a_login_says_to_run_it_on_a_manager(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("SWARM_CONTEXT", "production")
+    with pytest.raises(SystemExit):
+        read_log(tmp_path)
+    assert "does not work from a login" in capsys.readouterr().err

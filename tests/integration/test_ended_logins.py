@@ -31,7 +31,8 @@ def test_login_replaces_an_invalidated_login_for_the_same_cluster(tmp_path: Path
         cluster.start("m", "manager")
         used = cluster.run("user", "add", "anna", "--stack", "shop", node="m")
         assert log_in(used).returncode == 0
-        assert log_in(used).returncode == 1
+        again = log_in(used)
+        assert again.returncode == 1 and again.stderr.startswith("error: ")
         other.start("x", "manager")
         foreign = other.run("user", "add", "anna", "--stack", "shop", node="x")
         refused = log_in(foreign)

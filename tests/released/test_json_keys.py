@@ -138,6 +138,8 @@ token worker --uses 1
 unlock-key
 user add x --role admin
 user invite x
+user revoke x x
+user token x
 user ls
 user rm x
 user update x --role admin

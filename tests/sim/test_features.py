@@ -34,6 +34,7 @@ WRITES: Final = frozenset("""
     files.create files.remove files.update images.offer images.prune images.prune_all images.remove images.renew_login
     images.spread networks.create networks.remove node.leave node.stop node.unlock
     people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
+    people.token.create people.token.revoke
     stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
 """.split())  # noqa: SIM905  # fmt: skip
@@ -45,6 +46,7 @@ READS: Final = frozenset("""
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.origin images.resolve
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
+    people.token.exchange
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.history stacks.progress stacks.upload
 """.split())  # noqa: SIM905  # fmt: skip

@@ -105,6 +105,7 @@ def test_only_join_login_status_and_lock_notice_need_no_certificate() -> None:
         "examiner.waits_for_key",
         "node.status",
         "people.login",
+        "people.token.exchange",
     ]
 
 

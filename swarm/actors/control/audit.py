@@ -130,6 +130,7 @@ def sanitize_worker_record(record: AuditRecord, node_id: str, now: Instant) -> A
             objects=record.objects[:WORKER_OBJECTS_MAX],
             result=AuditResult.ALLOWED if record.result is AuditResult.OK else record.result,
             retention=Retention.REJECTIONS if is_rejection else Retention.ACCESS,
+            credential="",
             count=min(max(record.count, 1), RECORD_COUNT_FIELD_MAX),
         )
     )

@@ -45,6 +45,7 @@ from swarm.plan.access.requirements import (
     list_running_specs,
 )
 from swarm.plan.access.revisions import find_root_access
+from swarm.plan.access.tokens import require_valid_token
 from swarm.plan.ownership import resolve_user
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
@@ -58,6 +59,7 @@ from swarm.wire.messages import (
     events,
     exec,
     images,
+    locks,
     names,
     networks,
     node,
@@ -66,12 +68,13 @@ from swarm.wire.messages import (
     roots,
     secrets,
     stacks,
+    tokens,
     usage,
     volumes,
     what_if,
 )
 from swarm.wire.messages.docker import ConnectDocker
-from swarm.wire.messages.users import RenewLogin, WhoAmI
+from swarm.wire.messages.users import CreateAccessToken, RenewLogin, RevokeAccessTokens, WhoAmI, WriteUser
 
 PermissionCheck: TypeAlias = Callable[[StoreView, User, Any], None]
 """A function that raises DENIED if a message refers to something that the user does not own."""
@@ -212,6 +215,11 @@ def _check_secret_read_access(view: StoreView, user: User, message: secrets.Insp
         require_name_ownership(user, message.name, "read secret")
 
 
+def _check_own_user(view: StoreView, user: User, message: CreateAccessToken | RevokeAccessTokens) -> None:
+    if message.name != user.name:
+        require_role(user, UserRole.ADMIN, "managing the tokens of another user")
+
+
 def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     """Check that the user may run exec processes in the service. Every revision that still has running tasks is
     checked, since an old task may have more privileges than the current spec.
@@ -240,6 +248,8 @@ _DEPLOYER_RULE = PermissionRule(UserRole.DEPLOYER)
 PERMISSION_RULES: dict[type, PermissionRule] = {
     WhoAmI: _VIEWER_RULE,
     RenewLogin: _VIEWER_RULE,
+    CreateAccessToken: PermissionRule(UserRole.VIEWER, _check_own_user),
+    RevokeAccessTokens: PermissionRule(UserRole.VIEWER, _check_own_user),
     ConnectDocker: _VIEWER_RULE,
     node.GetNodeStatus: _VIEWER_RULE,
     control.ListServices: _VIEWER_RULE,
@@ -295,6 +305,13 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     secrets.RemoveFiles: _DEPLOYER_RULE,
 }
 _ADMIN_RULE = PermissionRule(UserRole.ADMIN)
+CREDENTIAL_REQUESTS = frozenset({
+    RenewLogin, CreateAccessToken, WriteUser, control.GetToken, tokens.CreateToken, locks.GetUnlockKey,
+    control.TakeBackup, roots.RotateRoot,
+})  # fmt: skip
+"""The requests that issue or reveal a credential. An access token may not send them, whatever its user's role, because
+that credential would outlive the token.
+"""
 
 
 def get_rule(message_type: type) -> PermissionRule:
@@ -314,6 +331,13 @@ def authorize_message(view: StoreView, user: User, message: Any) -> None:
     rule.check(view, user, message)
 
 
+def refuse_credential_request(peer: Peer, message_type: type) -> None:
+    """Raise DENIED if the peer uses an access token, and this kind of message issues or reveals a credential."""
+    if peer.token_id and message_type in CREDENTIAL_REQUESTS:
+        text = "an access token cannot be used to add or change users, or to obtain tokens, keys or backups"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "run the command from a login, or on a manager"})
+
+
 def require_role(user: User, role: UserRole, action: str = "this") -> None:
     """Raise DENIED unless the user has at least this role."""
     if user.access < role:
@@ -327,11 +351,15 @@ def format_role(role: UserRole) -> str:
     return f"{'an' if role is UserRole.ADMIN else 'a'} {role.name.lower()}"
 
 
-def authenticate_peer(view: StoreView, peer: Peer) -> User:
-    """Return the current user record for a peer. Raises DENIED if the user was removed or the login was revoked."""
+def authenticate_peer(view: StoreView, peer: Peer, now: float = 0.0) -> User:
+    """Return the current user record for a peer. Raises DENIED if the user was removed, the login or access token was
+    revoked, or the token has expired by `now`.
+    """
     users = view.cluster.people if view.cluster is not None else ()
     user = next((user for user in users if user.name == peer.node_id), None)
-    if user is None or (peer.valid_from and peer.valid_from < user.since):
+    if peer.token_id:  # the stored token decides, not the dates of the certificate
+        require_valid_token(user, peer.token_id, now)
+    if user is None or (not peer.token_id and peer.valid_from and peer.valid_from < user.since):
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
     return resolve_user(view, user)
 
@@ -339,12 +367,21 @@ def authenticate_peer(view: StoreView, peer: Peer) -> User:
 class PermissionGate:
     """The implementation of `router.UserAuthorizer` that authorizes every message from a user."""
 
-    def __init__(self, get_view: Callable[[], StoreView]) -> None:
+    def __init__(
+        self,
+        get_view: Callable[[], StoreView],
+        get_time: Callable[[], float] = lambda: 0.0,
+        record_use: Callable[[User, Peer], None] = lambda user, peer: None,
+    ) -> None:
         self._view = get_view
+        self._get_time = get_time
+        self._record_use = record_use
 
     def admit(self, peer: Peer, message: Any) -> Callable[[Any], Any]:
         """Authorize the message, and return the function that filters its replies. Raises DENIED."""
         view = self._view()
-        user = authenticate_peer(view, peer)
+        user = authenticate_peer(view, peer, self._get_time())
+        self._record_use(user, peer)
+        refuse_credential_request(peer, type(message))
         authorize_message(view, user, message)
         return partial(filter_reply, user, message)

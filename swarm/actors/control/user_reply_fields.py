@@ -102,7 +102,7 @@ from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 from swarm.wire.messages.roots import RootView, RotationView, UnrotatedNode
 from swarm.wire.messages.secrets import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.wire.messages.stacks import DeployResult, ReleaseProgress, ReleaseView, StackProblem, StepProgress
-from swarm.wire.messages.users import UserCertificate, UserView
+from swarm.wire.messages.users import CreatedAccessToken, CredentialView, UserCertificate, UserView
 from swarm.wire.messages.volumes import DirectoryView, VolumeView
 
 T = TypeVar("T")
@@ -500,8 +500,10 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     UpdateFileResult: _build_field_rules("file is_new services"),
     # The cluster and its users
     UserView: _build_field_rules(
-        "name access stacks has_power is_invited created_at created_by quota usage needs_invitation"
+        "name access stacks has_power is_invited created_at created_by quota usage needs_invitation credentials"
     ),
+    CredentialView: _build_field_rules("kind id expires_at last_used_at description created_at created_by"),
+    CreatedAccessToken: _build_field_rules("token credential managers"),
     Quota: _build_field_rules("nano_cpus memory_bytes tasks"),
     QuotaUsage: _build_field_rules("nano_cpus memory_bytes tasks"),
     UserCertificate: _build_field_rules("name pem root_pem cluster_id managers"),

@@ -1,20 +1,22 @@
 """The `people` actor: manages the users who may access the cluster from their own machines, and their certificates.
 
 A login token belongs to one user and logs in one machine. The managers store only its digest. The machine generates its
-own key.
+own key. An access token is reusable, and is exchanged for a certificate by every command (`plan/access/tokens.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from attrs import astuple, evolve
 
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.credential_usage import CredentialUsageRecorder
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorApiActor, ReplyBuilder
 from swarm.actors.control.user_permissions import format_role
-from swarm.actors.store.messages import ProposeChanges
-from swarm.ca.certificates import SERIAL_RANDOM_BYTES, CertificateError, parse_validity
+from swarm.actors.store.messages import ProposeChanges, ReadBarrier
+from swarm.ca.certificates import SERIAL_RANDOM_BYTES, CertificateError, parse_peer
 from swarm.ca.identity import PeerRole
 from swarm.ca.tokens import (
     SECRET_RANDOM_BYTES,
@@ -32,21 +34,33 @@ from swarm.model.rules import validate
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.model.users import Quota, User, UserRole, find_user_name_problem, is_in_stack
+from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole, find_user_name_problem, is_in_stack
+from swarm.model.versions import ACCESS_TOKENS_VERSION
+from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
+from swarm.plan.access.tokens import authenticate_access_token, create_access_token, revoke_access_tokens
 from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
-from swarm.plan.user_logins import needs_invitation
+from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE
+from swarm.plan.requests.transactions import list_older_managers
+from swarm.plan.user_logins import drop_credentials, needs_invitation
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.users import (
+    CreateAccessToken,
+    CreatedAccessToken,
+    CredentialView,
+    ExchangeAccessToken,
+    GetCredentialUses,
     Invitation,
     ListUsers,
     LogIn,
+    RecordCredentialUses,
     RemoveUsers,
     RenewLogin,
+    RevokeAccessTokens,
     UserCertificate,
     UserView,
     WhoAmI,
@@ -66,6 +80,8 @@ LOGIN_ATTEMPTS_MAX = 8
 """The maximum number of attempts to record a login. An attempt fails if the cluster object changes between the read and
 the write.
 """
+EXCHANGE_READ_TIMEOUT_S = 2.0
+"""Seconds to wait for the latest cluster state before an access token is checked against this manager's own state."""
 INVALID_TOKEN_MESSAGE = (
     "this login token is not valid: it was already used, has expired, or was mistyped; an admin can create a "
     "new one with `swarm user invite NAME`"
@@ -75,9 +91,15 @@ INVALID_TOKEN_MESSAGE = (
 class UsersApi(OperatorApiActor):
     """The user management API actor. Handles the messages in `swarm/wire/messages/users.py`."""
 
-    def __init__(self, manager: ManagerContext, post_to_external_ca: ExternalCaPost) -> None:
+    def __init__(
+        self, manager: ManagerContext, post_to_external_ca: ExternalCaPost, usage: CredentialUsageRecorder
+    ) -> None:
         super().__init__(manager)
         self._post_to_external_ca = post_to_external_ca
+        self._usage = usage
+
+    async def on_start(self) -> None:
+        self.job(self._usage.store_uses_forever)
 
     # --- for admins ------------------------------------------------------------------------------------------------
     @handles(WriteUser)
@@ -89,7 +111,7 @@ class UsersApi(OperatorApiActor):
             user = apply_user_request(cluster.people, request, now, format_author_name(view, self._get_author(turn)))
             token = ""
             if request.revokes:
-                user = evolve(user, since=now)
+                user = evolve(drop_credentials(user), since=now)  # a stolen login may have created tokens
             if request.invites:
                 check_token_lifetime(request.expires_s)
                 user, token = issue_login_token(cluster, user, now + request.expires_s, self._manager.entropy)
@@ -103,16 +125,12 @@ class UsersApi(OperatorApiActor):
     @handles(ListUsers)
     def list(self, request: ListUsers, turn: Turn[tuple[UserView, ...]]) -> None:
 
-        def build_reply(view: StoreView) -> tuple[UserView, ...]:
+        async def describe_users() -> tuple[UserView, ...]:
+            view, users = await self._read_users_with_usage()
             now = self._clock.now()
-            return tuple(
-                [
-                    describe_user(view, user, now)
-                    for user in sorted(require_cluster(view).people, key=lambda user: user.name)
-                ]
-            )
+            return tuple([describe_user(view, user, now) for user in sorted(users, key=lambda user: user.name)])
 
-        self._serve_read(turn, False, build_reply)
+        self.answer_in_job(turn, describe_users)
 
     @handles(RemoveUsers)
     def remove(self, request: RemoveUsers, turn: Turn[tuple[UserView, ...]]) -> None:
@@ -131,11 +149,18 @@ class UsersApi(OperatorApiActor):
     def who_am_i(self, request: WhoAmI, turn: Turn[UserView]) -> None:
         """Return the caller's own user record, including role and permissions."""
         name = turn.caller.node_id
-        self._serve_read(
-            turn,
-            False,
-            lambda view: describe_user(view, require_user(require_cluster(view).people, name), self._clock.now()),
-        )
+
+        async def describe_caller() -> UserView:
+            view, users = await self._read_users_with_usage()
+            return describe_user(view, require_user(users, name), self._clock.now())
+
+        self.answer_in_job(turn, describe_caller)
+
+    async def _read_users_with_usage(self) -> tuple[StoreView, tuple[User, ...]]:
+        """Return the latest view, and its users with the uses that the managers have not stored yet."""
+        uses = await self._usage.gather_uses()
+        view = await self._read_latest_view()
+        return view, apply_uses(require_cluster(view).people, uses)
 
     @handles(LogIn)
     def log_in(self, request: LogIn, turn: Turn[UserCertificate]) -> None:
@@ -145,12 +170,17 @@ class UsersApi(OperatorApiActor):
     async def _log_in(self, request: LogIn) -> UserCertificate:
         """Issue a user certificate and consume the login token. The transaction leaves all other users unchanged."""
         for _ in range(LOGIN_ATTEMPTS_MAX):
-            cluster = require_cluster(await self._read_latest_view())
+            view = await self._read_latest_view()
+            cluster, can_record = require_cluster(view), not list_older_managers(view, ACCESS_TOKENS_VERSION)
             user = authenticate_token(cluster, request.token, self._clock.now())
             answer = await self._issue_certificate(cluster, request.csr_pem, user)
             # An external CA may backdate the certificate to before `since`, which would make it look revoked.
-            since = min(user.since, Instant(parse_validity(answer.pem).not_before))
-            after = evolve(user, token="", token_until=Instant(0.0), since=since)
+            peer = parse_peer(answer.pem)
+            valid_from, expires_at = Instant(peer.valid_from), Instant(peer.expires_at)
+            after = evolve(user, token="", token_until=Instant(0.0), since=min(user.since, valid_from))
+            if can_record:
+                use = CredentialUse(user.name, peer.credential, self._clock.now(), valid_from, expires_at)
+                after = apply_use(after, use)
             (refusal,) = await self._store.ask(
                 ProposeChanges((_build_user_transaction(cluster, after),)), timeout_s=COMMIT_TIMEOUT_S
             )
@@ -170,18 +200,86 @@ class UsersApi(OperatorApiActor):
 
         self.answer_in_job(turn, issue_renewal)
 
-    async def _issue_certificate(self, cluster: Cluster, csr_pem: bytes, user: User) -> UserCertificate:
+    # --- access tokens -----------------------------------------------------------------------------------------------
+    @handles(CreateAccessToken)
+    def create_token(self, request: CreateAccessToken, turn: Turn[CreatedAccessToken]) -> None:
+
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[CreatedAccessToken]]:
+            cluster, author = require_cluster(view), format_author_name(view, self._get_author(turn))
+            # Authorize again: if the caller's login was revoked since the gate saw it, the token would escape that.
+            if turn.caller.role == PeerRole.PERSON.value and _find_cutoff(view, turn.caller.node_id) != cutoff:
+                raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
+            user, text = create_access_token(
+                cluster,
+                require_user(cluster.people, request.name),
+                request.expires_s,
+                request.description,
+                author,
+                self._clock.now(),
+                self._manager.entropy.bytes(SECRET_RANDOM_BYTES),
+            )
+            created = CreatedAccessToken(text, _build_token_view(user.access_tokens[-1]), _list_manager_addresses(view))
+            return _build_user_transaction(cluster, user), lambda after: created
+
+        cutoff = _find_cutoff(self._local_view(), turn.caller.node_id)
+        self._serve_write(turn, decide)
+
+    @handles(RevokeAccessTokens)
+    def revoke_tokens(self, request: RevokeAccessTokens, turn: Turn[tuple[str, ...]]) -> None:
+
+        def decide(view: StoreView) -> tuple[tuple[str, ...], Transaction]:
+            cluster = require_cluster(view)
+            user, revoked = revoke_access_tokens(require_user(cluster.people, request.name), request.ids)
+            return revoked, _build_user_transaction(cluster, user)
+
+        self._write_and_return(turn, decide)
+
+    @handles(ExchangeAccessToken)
+    def exchange_token(self, request: ExchangeAccessToken, turn: Turn[UserCertificate]) -> None:
+        """Issue a certificate for an access token. Nothing is written, so parallel runners do not conflict."""
+
+        async def issue_token_certificate() -> UserCertificate:
+            # The barrier lets a follower see a new token. Without a leader, a token can still do what a login can.
+            with suppress(SwarmError):
+                await self._store.ask(ReadBarrier(), timeout_s=EXCHANGE_READ_TIMEOUT_S)
+            cluster = require_cluster(self._local_view())
+            user, token = authenticate_access_token(cluster.people, request.token, self._clock.now())
+            return await self._issue_certificate(cluster, request.csr_pem, user, token.id)
+
+        self.answer_in_job(turn, issue_token_certificate)
+
+    # --- for other managers ------------------------------------------------------------------------------------------
+    @handles(GetCredentialUses)
+    def get_uses(self, request: GetCredentialUses, turn: Turn[tuple[CredentialUse, ...]]) -> tuple[CredentialUse, ...]:
+        return self._usage.list_uses()
+
+    @handles(RecordCredentialUses)
+    def record_uses(self, request: RecordCredentialUses, turn: Turn[None]) -> None:
+        """Store the uses that another manager has not already stored."""
+
+        async def decide(view: StoreView) -> tuple[Transaction, None]:
+            cluster = require_cluster(view)
+            uses = select_uses_to_store(cluster.people, request.uses)
+            if not uses or list_older_managers(view, ACCESS_TOKENS_VERSION):
+                return (), None
+            return (Update(evolve(cluster, people=apply_uses(cluster.people, uses))),), None
+
+        self.answer_in_job(turn, self._commit_with_retry, decide, None)
+
+    async def _issue_certificate(
+        self, cluster: Cluster, csr_pem: bytes, user: User, token_id: str = ""
+    ) -> UserCertificate:
         settings = evolve(cluster.settings, certificate_expiry_s=CERTIFICATE_LIFETIME_S)
         issuer = evolve(cluster, settings=settings, certificates_since={user.name: user.since})
         serial, now = self._manager.entropy.bytes(SERIAL_RANDOM_BYTES), self._clock.now()
         try:
             pem = await issue_certificate(
-                issuer, csr_pem, NodeId(user.name), PeerRole.PERSON, now, serial, self._post_to_external_ca
+                issuer, csr_pem, NodeId(user.name), PeerRole.PERSON, now, serial, self._post_to_external_ca, token_id
             )
         except CertificateError as error:
             raise SwarmError(ErrorCode.INVALID, str(error)) from None
-        managers = [node.manager.address for node in self._local_view().nodes() if node.manager is not None]
-        return UserCertificate(user.name, pem, cluster.trusted_roots, cluster.id, tuple(sorted(managers)))
+        managers = _list_manager_addresses(self._local_view())
+        return UserCertificate(user.name, pem, cluster.trusted_roots, cluster.id, managers)
 
 
 # --- decisions -------------------------------------------------------------------------------------------------------
@@ -311,7 +409,26 @@ def build_user_view(user: User, now: Instant) -> UserView:
         user.created_by,
         user.quota,
         needs_invitation=needs_invitation(user),
+        credentials=(
+            *map(_build_token_view, user.access_tokens),
+            *[CredentialView("login", login.id, login.expires_at, login.last_used_at) for login in user.logins],
+        ),
     )
+
+
+def _build_token_view(token: AccessToken) -> CredentialView:
+    return CredentialView(
+        "token", token.id, token.expires_at, token.last_used_at, token.description, token.created_at, token.created_by
+    )
+
+
+def _find_cutoff(view: StoreView, name: str) -> Instant | None:
+    """Return the time before which the user's certificates are revoked, or None if there is no such user."""
+    return next((user.since for user in require_cluster(view).people if user.name == name), None)
+
+
+def _list_manager_addresses(view: StoreView) -> tuple[str, ...]:
+    return tuple(sorted(node.manager.address for node in view.nodes() if node.manager is not None))
 
 
 def describe_user(view: StoreView, user: User, now: Instant) -> UserView:

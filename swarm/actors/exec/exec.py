@@ -207,7 +207,8 @@ class ExecRelay(Actor):
         # privileged task.
         if caller.role == PeerRole.PERSON.value:
             self._node.router.people.admit(
-                Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id), evolve(request, who=task.id)
+                Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id, credential=caller.credential),
+                evolve(request, who=task.id),
             )
         return task
 

@@ -6,7 +6,6 @@ key is generated locally and never leaves this host.
 
 from __future__ import annotations
 
-from swarm.actors.identity.authority import parse_join_token
 from swarm.actors.identity.join import (
     AnonymousDialer,
     ProgressCallback,
@@ -24,7 +23,7 @@ from swarm.ca.certificates import (
 )
 from swarm.ca.credentials import Credentials
 from swarm.ca.renewal import compute_renewal_time
-from swarm.ca.tokens import TokenError, check_token_matches_root
+from swarm.ca.tokens import JoinToken, TokenError, check_token_matches_root, is_access_token, parse_token
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
@@ -40,6 +39,19 @@ RENEWAL_TIMEOUT_S = 10.0
 """Seconds that a command waits for a renewed certificate. After this timeout, the command continues with the old
 certificate, which is still valid for days.
 """
+_INVITE_HINT = "an admin can print a new login command with `swarm user invite NAME`"
+
+
+def parse_login_token(text: str) -> JoinToken:
+    """Parse the token of an invitation. Raises INVALID."""
+    if is_access_token(text):
+        hint = "set SWARM_TOKEN to the token and SWARM_ADDRESS to HOST:PORT, then run any command"
+        raise SwarmError(ErrorCode.INVALID, "this is an access token, which is used without a login", {"hint": hint})
+    try:
+        return parse_token(text)
+    except TokenError:
+        hint = f"copy the whole login command; {_INVITE_HINT}"
+        raise SwarmError(ErrorCode.INVALID, "this login token is malformed or truncated", {"hint": hint}) from None
 
 
 async def log_in(
@@ -54,21 +66,22 @@ async def log_in(
     """Log a user in to the cluster whose manager is at `address`, using the token in `token_text`. On failure, raise
     `SwarmError` with a remedy.
     """
-    token = parse_join_token(token_text)
+    token = parse_login_token(token_text)
     with unwrap_swarm_errors():
-        async with open_net() as net, open_links(net, _RefusingHandler(), clock=clock, entropy=entropy) as links:
+        async with open_net() as net, open_links(net, RefusingHandler(), clock=clock, entropy=entropy) as links:
             dialler = AnonymousDialer(net, links)
             root = await fetch_root_certificate(dialler, address, progress)
             try:
                 check_token_matches_root(token, root.pem)
-            except (TokenError, CertificateError) as error:
-                raise SwarmError(ErrorCode.DENIED, f"{address}: {error}") from None
+            except (TokenError, CertificateError):
+                text = f"{address}: this login token is for another cluster, or the root CA has been replaced since"
+                raise SwarmError(ErrorCode.DENIED, text, {"hint": f"check the address; {_INVITE_HINT}"}) from None
             key = generate_key(entropy.bytes(KEY_RANDOM_BYTES))
             dialler.trust(root.pem)
             issued = await send_to_verified_manager(
                 dialler, address, root.cluster_id, LogIn(str(token), create_csr(key)), progress
             )
-    return _build_login(name, issued, key, (address, *issued.managers), clock)
+    return build_login(name, issued, key, (address, *issued.managers), clock)
 
 
 def renew_context_certificate(name: str) -> None:
@@ -84,10 +97,11 @@ def _renew_login(login: UserLogin, clock: Clock) -> UserLogin:
             issued = client.ask(RenewLogin(create_csr(key)), timeout_s=RENEWAL_TIMEOUT_S)
     except SwarmError:  # The command that follows will report the problem itself.
         return login
-    return _build_login(login.name, issued, key, (*login.managers[:1], *issued.managers), clock)
+    return build_login(login.name, issued, key, (*login.managers[:1], *issued.managers), clock)
 
 
-def _build_login(name: str, issued: UserCertificate, key: bytes, managers: tuple[str, ...], clock: Clock) -> UserLogin:
+def build_login(name: str, issued: UserCertificate, key: bytes, managers: tuple[str, ...], clock: Clock) -> UserLogin:
+    """Verify an issued certificate, and return it as the login of a context. Raises PRECONDITION if it is unusable."""
     credentials = Credentials(issued.pem, key, issued.root_pem)
     try:
         check_key_pair(issued.pem, key)
@@ -98,7 +112,7 @@ def _build_login(name: str, issued: UserCertificate, key: bytes, managers: tuple
     return UserLogin(name, issued.name, issued.cluster_id, tuple(dict.fromkeys(managers)), renew_at, credentials)
 
 
-class _RefusingHandler:
+class RefusingHandler:
     """A `RequestHandler` for a client, which refuses every incoming call."""
 
     def handle(self, incoming: IncomingCall) -> None:

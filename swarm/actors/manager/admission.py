@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 
 STORE_WATCH_REQUEST = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE}))
 STORE_WATCH_WINDOW = 64
+EXPIRY_CHECK_INTERVAL_MAX_S = 300.0
+"""The longest sleep before a token expires. Timers do not follow the wall clock when it is set or the host is suspended."""
 LINK_CLOSE_DELAY_S = 1.0
 """Seconds to wait before closing a link. The delay lets the peer receive in-flight replies and the Raft message that
 announces its removal.
@@ -51,6 +53,8 @@ class PeerAdmission(Actor):
         self._links = links
         self._rights: Mapping[str, User] = {}
         """Each user's permissions as of the last store state."""
+        self._users: Sequence[User] = ()
+        self._expiry_timer: trio.CancelScope | None = None
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._store, STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW)
@@ -62,7 +66,10 @@ class PeerAdmission(Actor):
         if view.cluster is not None:
             self._router.removed = view.cluster.removed_nodes
             self._links.certificates_since = view.cluster.certificates_since
-            self._close_changed_user_links(view.cluster.people)
+            if view.cluster.people is not self._users:
+                self._users = view.cluster.people
+                self._close_changed_user_links(self._users)
+                self._close_links_of_invalid_tokens()
         removed_ids: list[str] = []
         demoted: list[NodeId] = []
         for event in committed.events:
@@ -94,6 +101,22 @@ class PeerAdmission(Actor):
                 "this user's permissions have changed",
             )
 
+    def _close_links_of_invalid_tokens(self) -> None:
+        """Close the links of access tokens that were revoked or have expired, and run again at the next expiry."""
+        remaining_s = {
+            token.id: token.expires_at - self._links.clock.now() for user in self._users for token in user.access_tokens
+        }
+        self._links.close_where(
+            lambda link: bool(link.peer.token_id) and remaining_s.get(link.peer.token_id, 0.0) <= 0,
+            "this access token was revoked or has expired",
+        )
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        if delays_s := [delay_s for delay_s in remaining_s.values() if delay_s > 0]:
+            # The lower bound keeps rounding errors from causing a series of ever shorter sleeps.
+            delay_s = max(min(*delays_s, EXPIRY_CHECK_INTERVAL_MAX_S), 0.01)
+            self._expiry_timer = self.call_later(delay_s, self._close_links_of_invalid_tokens)
+
     async def _close_links_of_removed_nodes(self, node_ids: tuple[str, ...]) -> None:
         await trio.sleep(LINK_CLOSE_DELAY_S)
         await self._listener.tell(CloseLinks(node_ids, NODE_REMOVED_MESSAGE))
@@ -111,5 +134,5 @@ class PeerAdmission(Actor):
 
 
 def _extract_permissions(user: User) -> User:
-    """Return the user without the login token fields, which do not affect an open connection."""
-    return evolve(user, token="", token_until=Instant(0.0))
+    """Return the user without the fields that do not affect all of the user's open connections."""
+    return evolve(user, token="", token_until=Instant(0.0), access_tokens=(), logins=())

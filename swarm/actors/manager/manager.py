@@ -19,6 +19,7 @@ from swarm.actors.control.api import ControlApi
 from swarm.actors.control.audit import AuditApi
 from swarm.actors.control.cluster.roots_api import RootsApi
 from swarm.actors.control.cluster.tokens import TokensApi
+from swarm.actors.control.credential_usage import CredentialUsageRecorder
 from swarm.actors.control.logs.relay import LogRelay
 from swarm.actors.control.secrets.api import FilesApi
 from swarm.actors.control.user_permissions import PermissionGate
@@ -332,9 +333,10 @@ async def _start_actors(
     files = await scope.start("files", lambda: FilesApi(manager))
     roots = await scope.start("roots", lambda: RootsApi(manager, ask))
     tokens = await scope.start("tokens", lambda: TokensApi(manager))
-    users = await scope.start("people", lambda: UsersApi(manager, ask))
+    credential_usage = CredentialUsageRecorder(manager)
+    users = await scope.start("people", lambda: UsersApi(manager, ask, credential_usage))
     audit = await scope.start("audit", lambda: AuditApi(manager))
-    node.router.people = PermissionGate(manager.view)
+    node.router.people = PermissionGate(manager.view, node.clock.now, credential_usage.record_use)
     node.router.audit.explain_full_log = lambda record: describe_full_audit_log(manager.view(), record)
     relay = await scope.start("log_relay", lambda: LogRelay(manager.find_agent))
     for name, ref in zip(

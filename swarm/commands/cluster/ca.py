@@ -56,8 +56,9 @@ def rotate_root(
     view = context.ask(request)
     if view.rotation is not None and users:
         output.note(
-            f"the logins and invitations of these users expire when the old root CA is retired: {', '.join(users)}; "
-            "when the rotation is complete, run `swarm user invite NAME --revoke` on a manager for each user"
+            f"the logins, access tokens and invitations of these users expire when the old root CA is retired: "
+            f"{', '.join(users)}; when the rotation is complete, run `swarm user invite NAME --revoke` on a manager "
+            "for each user, and create new tokens with `swarm user token NAME`"
         )
     if view.rotation is None:
         output.note(f"this certificate is already the cluster's root CA; its key is {_describe_key_location(view)}")

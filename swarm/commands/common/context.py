@@ -20,7 +20,7 @@ from attrs import evolve, frozen
 from swarm.commands.common import output
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.model.text.durations import parse_duration_s
-from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_current_context
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, ENVIRONMENT_CONTEXT, LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
@@ -155,11 +155,22 @@ def _resolve_remote_context() -> str:
 
 
 def renew_certificate_if_due(name: str) -> None:
-    """Renew a context's certificate if it is due. Raises `SwarmError` if the context does not exist."""
+    """Renew a context's certificate if it is due. Raises `SwarmError` if the context does not exist.
+
+    `ENVIRONMENT_CONTEXT` has no certificate until this function obtains one with the access token.
+    """
     from swarm.ports.clock import SystemClock
     from swarm.ports.storage import user_logins
 
-    if SystemClock().now() >= user_logins.load_login(name).renew_at:
+    if name == ENVIRONMENT_CONTEXT:
+        login = user_logins.find_environment_login()
+        if login is None or SystemClock().now() >= login.renew_at:
+            from swarm.actors.identity.token_login import log_in_with_token
+
+            user_logins.save_login(
+                log_in_with_token(os.environ.get("SWARM_ADDRESS", ""), os.environ.get("SWARM_TOKEN", ""))
+            )
+    elif SystemClock().now() >= user_logins.load_login(name).renew_at:
         from swarm.actors.identity.user_login import (
             renew_context_certificate,  # Imported here because it takes half a second to load.
         )

@@ -16,7 +16,7 @@ from swarm.plan.formatting import format_list
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.audit import ReadAudit
 
-AUDIT_HEADER = ("TIME", "USER", "FROM", "ACTION", "OBJECT", "RESULT", "DETAIL")
+AUDIT_HEADER = ("TIME", "USER", "FROM", "ACTION", "OBJECT", "RESULT", "CREDENTIAL", "DETAIL")
 OBJECTS_SHOWN_MAX = 3
 
 
@@ -31,6 +31,7 @@ class AuditOptions:
     since: str | None = None
     until: str | None = None
     limit: int = 0
+    credential: str = ""
 
 
 def show_audit_records(context: Context, options: AuditOptions, now: float) -> None:
@@ -61,14 +62,17 @@ def parse_audit_query(options: AuditOptions, now: float) -> AuditQuery:
             raise ValueError(f"--result {quote_input(text)}: unknown result; choose from {', '.join(AuditResult)}")
     since, until = parse_time_range("--since", options.since, options.until, now)
     results = tuple(map(AuditResult, options.results))
-    return AuditQuery(options.user, options.object, options.action, results, since, until, options.limit)
+    return AuditQuery(
+        options.user, options.object, options.action, results, since, until, options.limit, options.credential
+    )
 
 
 def build_audit_row(record: AuditRecord) -> Sequence[str]:
     """Return the table's cells for a record."""
     result = record.result if record.count == 1 else f"{record.result} x{record.count}"
     objects = format_list(record.objects, OBJECTS_SHOWN_MAX)
-    return output.format_time(record.at), record.user, record.source, record.action, objects, result, record.detail
+    time = output.format_time(record.at)
+    return time, record.user, record.source, record.action, objects, result, record.credential, record.detail
 
 
 def build_audit_document(record: AuditRecord) -> dict[str, object]:
@@ -77,6 +81,7 @@ def build_audit_document(record: AuditRecord) -> dict[str, object]:
         "at": record.at,
         "user": record.user,
         "source": record.source,
+        "credential": record.credential,
         "action": record.action,
         "objects": record.objects,
         "result": record.result,

@@ -24,7 +24,13 @@ from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.net import DialError
 from swarm.ports.storage import user_logins
-from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_contexts_path, get_current_context
+from swarm.ports.storage.default_paths import (
+    CONTEXT_SCHEME,
+    ENVIRONMENT_CONTEXT,
+    LOCAL_CONTEXT,
+    get_contexts_path,
+    get_current_context,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.calls import IncomingCall
 from swarm.wire.codec import decode_message, encode_reply, get_declaration
@@ -47,6 +53,7 @@ def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
         hint = "to select a remote cluster, run `swarm login HOST:PORT TOKEN` or `swarm context use NAME`"
         exit_with_error(text, ExitCode.FAILED, hint)
     with exit_on_error():
+        renew_certificate_if_due(context)
         login = user_logins.load_login(context)
     greeting = f"serving the Docker API of {context} with the permissions of {login.user}; press Ctrl-C to stop"
     try:
@@ -65,7 +72,8 @@ def _choose_socket_path(path: str | None, context: str, *, has_command: bool) ->
     that several commands can run at once.
     """
     default_path = os.path.join(get_contexts_path(), context, SOCKET_NAME)
-    if path is None and (has_command or len(os.fsencode(default_path)) > SOCKET_PATH_BYTES_MAX):
+    has_directory = context != ENVIRONMENT_CONTEXT
+    if path is None and (has_command or not has_directory or len(os.fsencode(default_path)) > SOCKET_PATH_BYTES_MAX):
         with TemporaryDirectory(prefix="swarm-") as directory:  # Also accessible only to its owner.
             yield os.path.join(directory, SOCKET_NAME)
     else:

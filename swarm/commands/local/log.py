@@ -26,6 +26,7 @@ from swarm.model.objects import NEVER, Node, Service, Task, Volume
 from swarm.model.store.store import Store
 from swarm.plan.log_descriptions import describe_log_entry
 from swarm.ports.entropy import SystemEntropy
+from swarm.ports.storage.default_paths import LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.files import DiskFiles
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
 from swarm.ports.storage.state_dir import StateDir
@@ -65,8 +66,12 @@ def read_log(directory: Path) -> tuple[Store, Sequence[Entry]]:
     snapshot.
     """
     if not (directory / "raft").is_dir():
+        if get_current_context() != LOCAL_CONTEXT:
+            text = "this command reads the Raft log from a manager's disk, so it does not work from a login"
+            exit_with_error(text, hint="run it on a manager; from here, use `swarm events` or `swarm svc history NAME`")
         exit_with_error(
-            f"{directory} does not contain a Raft log", hint="set --state-dir to the state directory of a manager"
+            f"{directory} does not contain a Raft log",
+            hint="run it on a manager, or set --state-dir to the state directory of a manager",
         )
     with tempfile.TemporaryDirectory(prefix="swarm-log-") as copy:
         try:

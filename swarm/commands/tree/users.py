@@ -90,7 +90,7 @@ def invite(
     context: Context,
     name: Name,
     revoke: Annotated[
-        bool, typer.Option("--revoke", help="Revoke the user's existing logins, for example if they were stolen")
+        bool, typer.Option("--revoke", help="Revoke the user's logins and access tokens, for example after a theft")
     ] = False,
     expires: Expires = "24h",
 ) -> None:
@@ -100,10 +100,40 @@ def invite(
     users.invite(context, name, revoke, expires)
 
 
+@user.command("token")
+@pass_context
+def create_token(
+    context: Context,
+    name: Name,
+    expires: Annotated[str, typer.Option("--expires", help="How long the token is valid, up to 730d")] = "90d",
+    description: Annotated[str, typer.Option("--description", help="Purpose of the token, shown by user ls")] = "",
+) -> None:
+    """Create a reusable access token for CI and print it.
+
+    With the token in SWARM_TOKEN and the managers' addresses in SWARM_ADDRESS, commands need no login.
+    """
+    from swarm.commands.users import users
+
+    users.create_token(context, name, expires, description)
+
+
+@user.command("revoke")
+@pass_context
+def revoke_tokens(
+    context: Context,
+    name: Name,
+    ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Token IDs, as shown by user ls")],
+) -> None:
+    """Revoke access tokens of a user, with immediate effect."""
+    from swarm.commands.users import users
+
+    users.revoke_tokens(context, name, ids)
+
+
 @user.command("ls")
 @pass_list_context
 def ls(context: Context) -> None:
-    """List users."""
+    """List users, and their access tokens and logins."""
     from swarm.commands.users import users
 
     users.list_users(context, now())
@@ -112,7 +142,7 @@ def ls(context: Context) -> None:
 @user.command("rm")
 @pass_context
 def rm(context: Context, names: Names) -> None:
-    """Remove users. Their logins are revoked immediately."""
+    """Remove users. Their logins and tokens are revoked immediately."""
     from swarm.commands.users import users
 
     users.remove(context, names)
@@ -186,10 +216,10 @@ def context_use(
 @contexts.command("show")
 @pass_context
 def context_show(context: Context) -> None:
-    """Display the logged-in user and their permissions."""
+    """Display the logged-in user, their permissions and their credentials."""
     from swarm.commands.users import login as logins
 
-    logins.show_current_user(context)
+    logins.show_current_user(context, now())
 
 
 @contexts.command("rm")

@@ -112,6 +112,9 @@ def audit(
     limit: Annotated[
         int, typer.Option("--limit", min=0, max=1_000_000, help="Number of most recent records to show (0 for all)")
     ] = 200,
+    credential: Annotated[
+        str, typer.Option("--credential", metavar="ID", help="Filter by access token or login, as listed by user ls")
+    ] = "",
     format: Format = "table",
     socket: Socket = None,
 ) -> None:
@@ -121,7 +124,7 @@ def audit(
     """
     from swarm.commands.diagnostics import audit
 
-    options = audit.AuditOptions(user, object, action, tuple(result or ()), since, until, limit)
+    options = audit.AuditOptions(user, object, action, tuple(result or ()), since, until, limit, credential)
     audit.show_audit_records(build_context(socket, format), options, now())
 
 

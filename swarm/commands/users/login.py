@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from functools import partial
 
 import trio
 
-from swarm.actors.identity.authority import parse_join_token
 from swarm.actors.identity.discovery import fetch_cluster_id
-from swarm.actors.identity.user_login import log_in
+from swarm.actors.identity.user_login import log_in, parse_login_token
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_on_error, exit_with_usage_error, fail
-from swarm.commands.users.users import describe_permissions
+from swarm.commands.users.users import describe_permissions, print_credentials
 from swarm.model.text.quote import quote_input
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import user_logins
-from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_current_context
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, ENVIRONMENT_CONTEXT, LOCAL_CONTEXT, get_current_context
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.users import WhoAmI
 
@@ -52,6 +52,20 @@ def login(address: str, token: str, name: str | None) -> None:
             "to select the local node)"
         ]
     )
+    _note_override(context_name)
+
+
+def _note_override(selected: str) -> None:
+    """Print a note if an environment variable sends commands somewhere other than to the selected context."""
+    if os.environ.get("SWARM_SOCKET"):
+        variable = "SWARM_SOCKET"
+    elif (current := get_current_context()) == ENVIRONMENT_CONTEXT:
+        variable = "SWARM_ADDRESS" if os.environ.get("SWARM_ADDRESS") else "SWARM_TOKEN"
+    elif current != selected:
+        variable = "SWARM_CONTEXT"
+    else:
+        return
+    output.note(f"note: {variable} is set and overrides the selected context; unset it to use the context")
 
 
 def _load_replaceable_login(name: str, address: str, token: str) -> user_logins.UserLogin:
@@ -60,7 +74,7 @@ def _load_replaceable_login(name: str, address: str, token: str) -> user_logins.
     This check runs before the token is sent, because a token works only once.
     """
     with exit_on_error():
-        parse_join_token(token)
+        parse_login_token(token)
         previous = user_logins.load_login(name)
         cluster_id = trio.run(partial(fetch_cluster_id, address, clock=SystemClock(), entropy=SystemEntropy()))
     if cluster_id != previous.cluster_id:
@@ -84,6 +98,7 @@ def list_contexts(context: Context) -> None:
     context.show(
         facts, [entry.name for entry in logins], lambda: output.print_table(("CONTEXT", "USER", "MANAGER"), rows)
     )
+    _note_override(current)
 
 
 def use_context(name: str) -> None:
@@ -91,6 +106,7 @@ def use_context(name: str) -> None:
     with exit_on_error():
         user_logins.select_context(name)
     output.print_lines([name])
+    _note_override(name)
 
 
 def remove_contexts(names: Sequence[str]) -> None:
@@ -100,8 +116,8 @@ def remove_contexts(names: Sequence[str]) -> None:
     output.print_lines(names)
 
 
-def show_current_user(context: Context) -> None:
-    """Show the logged-in user and their permissions."""
+def show_current_user(context: Context, now: float) -> None:
+    """Show the logged-in user, their permissions and their credentials."""
     if not context.socket.startswith(CONTEXT_SCHEME):
         fail(
             SwarmError(
@@ -110,4 +126,9 @@ def show_current_user(context: Context) -> None:
             )
         )
     me = context.ask(WhoAmI(), REQUEST_TIMEOUT_S)
-    context.show(me, [me.name], lambda: output.print_fields([("User", me.name), ("May", describe_permissions(me))]))
+
+    def print_user() -> None:
+        output.print_fields([("User", me.name), ("May", describe_permissions(me))])
+        print_credentials([me], now)
+
+    context.show(me, [me.name], print_user)

@@ -18,7 +18,16 @@ from swarm.commands.common.listing import Listing
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, QuotaUsage, UserRole
 from swarm.plan.formatting import format_cores, format_size
-from swarm.wire.messages.users import Invitation, ListUsers, RemoveUsers, UserView, WriteUser
+from swarm.wire.messages.users import (
+    CreateAccessToken,
+    CredentialView,
+    Invitation,
+    ListUsers,
+    RemoveUsers,
+    RevokeAccessTokens,
+    UserView,
+    WriteUser,
+)
 
 
 def parse_role(text: str | None) -> UserRole | None:
@@ -93,7 +102,7 @@ def update(
     )
     invitation = _write_user(context, request)
     context.show(
-        invitation.person, [name], lambda: output.print_lines([f"{name}: {describe_permissions(invitation.person)}"])
+        invitation.person, [name], lambda: output.print_lines([f"{name} may {describe_permissions(invitation.person)}"])
     )
 
 
@@ -107,11 +116,32 @@ def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
     """Print a login command for another of the user's hosts."""
     request = WriteUser(name, is_new=False, expires_s=parse_duration_flag("--expires", expires), revokes=revoke)
     _show_invitation(context, context.ask(request), expires)
+    if revoke:
+        output.note(f"all earlier logins and access tokens of {name} are revoked")
+
+
+def create_token(context: Context, name: str, expires: str, description: str) -> None:
+    """Create an access token. Only the token is printed to standard output, so that a script can capture it."""
+    created = context.ask(CreateAccessToken(name, parse_duration_flag("--expires", expires), description))
+    context.show(created, [created.token])
+    if not context.quiet:
+        token = created.credential
+        output.note(f"token {token.id} expires on {output.format_time(token.expires_at)}, and will not be shown again")
+        output.note(f"to use it, set SWARM_TOKEN to the token and SWARM_ADDRESS to {','.join(created.managers)}")
+        output.note(f"to revoke it, run `swarm user revoke {name} {token.id}`")
+
+
+def revoke_tokens(context: Context, name: str, ids: Sequence[str]) -> None:
+    """Revoke access tokens of a user."""
+    revoked = context.ask(RevokeAccessTokens(name, tuple(ids)))
+    context.show(revoked, revoked)
 
 
 def list_users(context: Context, now: float) -> None:
     def build_row(user: UserView) -> tuple[str, ...]:
         waits = "not logged in yet" if user.is_invited else "needs a new invitation" if user.needs_invitation else ""
+        if user.credentials:
+            waits = "has an unused invitation" if user.is_invited else ""
         return (
             user.name,
             user.access.name.lower(),
@@ -124,10 +154,25 @@ def list_users(context: Context, now: float) -> None:
     header = ("USER", "ROLE", "STACKS", "AGE", "NOTE")
     users = context.ask(ListUsers())
     listing.show_list(context, users, Listing(header, partial(map, build_row), lambda user: user.name, keys))
+    if not (context.json or context.quiet or context.is_template):
+        print_credentials(listing.apply_filters(users, context.filters, keys), now)
+
+
+def print_credentials(users: Sequence[UserView], now: float) -> None:
+    """Print a blank line and a table of the users' access tokens and logins, unless they have none."""
+
+    def build_row(user: UserView, credential: CredentialView) -> tuple[str, ...]:
+        last_used = f"{output.format_age(now, credential.last_used_at)} ago" if credential.last_used_at else "never"
+        expires = output.format_time(credential.expires_at) + (" (expired)" if credential.expires_at <= now else "")
+        return user.name, f"{credential.kind}/{credential.id}", last_used, expires, credential.description
+
+    if rows := [build_row(user, credential) for user in users for credential in user.credentials]:
+        output.print_lines([""])
+        output.print_table(("USER", "CREDENTIAL", "LAST USED", "EXPIRES", "DESCRIPTION"), rows, no_truncate=True)
 
 
 def remove(context: Context, names: Sequence[str]) -> None:
-    """Remove users. Their logins are revoked immediately."""
+    """Remove users. Their logins and access tokens are revoked immediately."""
     removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
     context.show(removed_names, removed_names)
 

@@ -99,7 +99,7 @@ class AuditBacklog:
 def build_coalescing_key(record: AuditRecord) -> CoalescingKey:
     """Return the key that identical requests share. The client's port is left out, since it differs for each connection."""
     host = record.source.rpartition(":")[0] or record.source
-    return record.author, host, record.action, record.objects, record.result, record.detail
+    return record.author, record.credential, host, record.action, record.objects, record.result, record.detail
 
 
 def _build_dropped_record(record: AuditRecord) -> AuditRecord:

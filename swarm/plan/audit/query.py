@@ -33,6 +33,8 @@ class AuditQuery:
     """The maximum number of matching records to return, or 0 for no limit. If there are more matches, the newest are
     returned.
     """
+    credential: str = ""
+    """The credential to match: `token/ID`, `login/ID`, or just the ID."""
 
 
 def select_records(pages: Iterable[AuditPage], query: AuditQuery) -> Slices[tuple[list[AuditRecord], int]]:
@@ -53,6 +55,7 @@ def matches_audit_query(query: AuditQuery, record: AuditRecord) -> bool:
         and (query.until is None or record.at <= query.until)
         and (not query.results or record.result in query.results)
         and (not query.user or _matches_any(query.user, (record.user, *filter(None, record.user.split(USER_PREFIX)))))
+        and (not query.credential or _matches_any(query.credential, _list_name_aliases(record.credential)))
         and (not query.action or _matches_any(query.action, (record.action, record.action.partition(".")[0])))
         and (not query.object or any(_matches_any(query.object, _list_name_aliases(text)) for text in record.objects))
     )

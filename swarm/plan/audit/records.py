@@ -19,7 +19,9 @@ from swarm.model.store.audit_table import USER_PARTITIONS
 from swarm.model.store.node_names import format_author_name, format_node_name, format_task_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, UserRole
+from swarm.model.versions import ACCESS_TOKENS_VERSION
 from swarm.model.volumes.csi import CsiVolume
+from swarm.plan.requests.transactions import list_older_managers
 
 ID_PREFIX_LENGTH_MIN: Final = 2
 """The shortest ID prefix that is resolved. A shorter one would match a large part of a table."""
@@ -31,6 +33,8 @@ def resolve_audit_record_names(view: StoreView, record: AuditRecord) -> AuditRec
     """
     user = format_author_name(view, record.author) if record.author else ANONYMOUS_USER
     objects = tuple(dict.fromkeys(_resolve_object_name(view, text) for text in record.objects))
+    if record.credential and list_older_managers(view, ACCESS_TOKENS_VERSION):
+        record = evolve(record, credential="")  # an older manager would drop the field, and its store would differ
     return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_retention(view, record)))
 
 

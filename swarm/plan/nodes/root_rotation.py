@@ -19,7 +19,7 @@ from swarm.model.objects import Cluster, Node, RootRotation
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.user_logins import require_invitation
+from swarm.plan.user_logins import drop_credentials, require_invitation
 
 ROTATION_PLAN_KEY = "root"
 """The planner's only key, since there is only one root CA."""
@@ -107,14 +107,15 @@ def _get_issuer_hash(rotation: RootRotation | None) -> str:
 
 
 def _complete_rotation(cluster: Cluster, rotation: RootRotation) -> Transaction:
+    # Like a join token, an invitation or an access token names the root that is being dropped.
+    users = [require_invitation(user, user.token_until) if user.token else user for user in cluster.people]
     ended = evolve(
         cluster,
         root_certificate=rotation.certificate,
         root_key=rotation.root_key,
         tokens=rotation.tokens,
         limited_tokens=(),
-        # Like a join token, an invitation names the root that is being dropped.
-        people=tuple([require_invitation(user, user.token_until) if user.token else user for user in cluster.people]),
+        people=tuple(map(drop_credentials, users)),
         rotation=None,
         signers=rotation.signers,
     )

@@ -14,6 +14,10 @@ saved on this machine.
 """
 LOCAL_CONTEXT = "local"
 """The name of the context for the local daemon."""
+ENVIRONMENT_CONTEXT = "$SWARM_ADDRESS"
+"""The name of the context that SWARM_ADDRESS and SWARM_TOKEN describe. No saved context can have this name."""
+_ACCESS_TOKEN_PREFIX = "SWARM-1-ACCESS"
+"""A copy of `ca.tokens.ACCESS_TOKEN_PREFIX`, whose module is too slow to import for every command."""
 CURRENT_CONTEXT_FILE = "current"
 """The name of the file that records the selected context."""
 NONEXISTENT_HOME_PATH = "/nonexistent"
@@ -43,11 +47,14 @@ def get_contexts_path() -> str:
 
 
 def get_current_context() -> str:
-    """Return the name of the context that commands use. SWARM_CONTEXT takes precedence, followed by the context
-    selected with `swarm context use`. The default is `LOCAL_CONTEXT`.
+    """Return the name of the context that commands use. SWARM_CONTEXT takes precedence, followed by
+    `ENVIRONMENT_CONTEXT` and the context selected with `swarm context use`. The default is `LOCAL_CONTEXT`.
     """
     if name := os.environ.get("SWARM_CONTEXT"):
         return name
+    # Either variable is enough: a CI job that lacks the other one must fail, not deploy to some other cluster.
+    if os.environ.get("SWARM_ADDRESS") or _ACCESS_TOKEN_PREFIX in os.environ.get("SWARM_TOKEN", ""):
+        return ENVIRONMENT_CONTEXT
     try:
         with open(os.path.join(get_contexts_path(), CURRENT_CONTEXT_FILE), encoding="utf-8") as file:
             return file.read().strip() or LOCAL_CONTEXT

@@ -2,7 +2,7 @@
 and the managers' addresses.
 
 They are in `swarm/clusters` under the XDG configuration directory, readable only by their owner. The CLI calls them
-contexts.
+contexts. The login of `ENVIRONMENT_CONTEXT` exists only in the memory of one process.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from swarm.ca.credentials import Credentials
 from swarm.ports.storage import disk
 from swarm.ports.storage.default_paths import (
     CURRENT_CONTEXT_FILE,
+    ENVIRONMENT_CONTEXT,
     LOCAL_CONTEXT,
     get_contexts_path,
     get_current_context,
@@ -47,6 +48,14 @@ class UserLogin:
     credentials: Credentials = field(repr=False)
 
 
+_environment_login: UserLogin | None = None
+
+
+def find_environment_login() -> UserLogin | None:
+    """Return the login that this process has obtained with the access token in its environment, or None."""
+    return _environment_login
+
+
 def list_contexts() -> list[str]:
     """Return the sorted names of the contexts that have a saved login."""
     return sorted(
@@ -64,6 +73,8 @@ def select_context(name: str) -> None:
 
 def load_login(name: str) -> UserLogin:
     """Load the saved login of a context. Raises NOT_FOUND, or PRECONDITION if its files are corrupt."""
+    if name == ENVIRONMENT_CONTEXT and _environment_login is not None:
+        return _environment_login
     _check_context_exists(name)
     try:
         about = json.loads(disk.read_bytes(_get_login_file_path(name, _ABOUT)))
@@ -81,6 +92,10 @@ def load_login(name: str) -> UserLogin:
 
 def save_login(login: UserLogin) -> None:
     """Save a new or renewed login. The key is written before the certificate that depends on it."""
+    if login.name == ENVIRONMENT_CONTEXT:
+        global _environment_login
+        _environment_login = login
+        return
     directory = os.path.join(get_contexts_path(), login.name)
     disk.make_directory(directory)
     about = {

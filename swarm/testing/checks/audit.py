@@ -14,6 +14,7 @@ from swarm.model.ids import is_id
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
+from swarm.plan.access.credential_usage import strip_usage
 from swarm.plan.images.registry_credentials import REGISTRY_SECRET_PREFIX as LOGIN_PREFIX
 
 
@@ -54,5 +55,7 @@ def _is_operator_change(view: StoreView, change: Change, requested_names: Contai
             before = view.node(node.id)
             return before is not None and before.version == node.version and before.changed_at != node.changed_at
         case Update(Cluster() as cluster) if view.cluster is not None and view.cluster.version == cluster.version:
-            return view.cluster.changed_at != cluster.changed_at or view.cluster.people != cluster.people
+            before_users, users = ([*map(strip_usage, state.people)] for state in (view.cluster, cluster))
+            ends_rotation = view.cluster.root_certificate != cluster.root_certificate  # the planner drops all tokens
+            return view.cluster.changed_at != cluster.changed_at or (before_users != users and not ends_rotation)
     return False

@@ -5,9 +5,24 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.users import Quota, QuotaUsage, UserRole
+from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole
 from swarm.runtime.message import Request
-from swarm.wire.registry import ANYONE, OPERATORS, USERS, At, wire_message
+from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, USERS, At, wire_message
+
+
+@frozen
+class CredentialView:
+    """An access token or a login of a user, without its secret."""
+
+    kind: str
+    """The kind of credential: `token` or `login`."""
+    id: str
+    expires_at: Instant
+    last_used_at: Instant = Instant(0.0)
+    """The time of the last request, or 0 if the credential has never been used."""
+    description: str = ""
+    created_at: Instant = Instant(0.0)
+    created_by: str = ""
 
 
 @frozen
@@ -27,6 +42,7 @@ class UserView:
     """The resources that the user's stacks use. None if the user has no quota."""
     needs_invitation: bool = False
     """Whether the user needs a new invitation because a restore or a root rotation invalidated the user's logins."""
+    credentials: tuple[CredentialView, ...] = ()
 
 
 @frozen
@@ -37,6 +53,16 @@ class Invitation:
     token: str = field(default="", repr=False)
     address: str = ""
     warnings: tuple[str, ...] = ()
+
+
+@frozen
+class CreatedAccessToken:
+    """A new access token. Its text is shown only once."""
+
+    token: str = field(repr=False)
+    credential: CredentialView
+    managers: tuple[str, ...] = ()
+    """Addresses (host:port) of the managers."""
 
 
 @frozen
@@ -71,7 +97,7 @@ class WriteUser(Request[Invitation]):
     """Whether to create a login token, with which the user can log in from one more machine."""
     expires_s: float = 86400.0
     revokes: bool = False
-    """Whether to revoke the user's existing certificates."""
+    """Whether to revoke the user's existing logins and access tokens."""
     quota: Quota | None = None
     """The user's new quota, which replaces the current quota entirely. To remove the quota, pass one without any limits."""
 
@@ -113,3 +139,45 @@ class RenewLogin(Request[UserCertificate]):
 @frozen
 class WhoAmI(Request[UserView]):
     """Get the calling user's record and permissions."""
+
+
+@wire_message("people.token.create", to="people", at=At.LEADER, roles=OPERATORS)
+@frozen
+class CreateAccessToken(Request[CreatedAccessToken]):
+    """Create an access token for a user. Users other than admins may name only themselves."""
+
+    name: str
+    expires_s: float
+    description: str = ""
+
+
+@wire_message("people.token.revoke", to="people", at=At.LEADER, roles=OPERATORS)
+@frozen
+class RevokeAccessTokens(Request[tuple[str, ...]]):
+    """Revoke access tokens of a user, all or nothing, and return their IDs."""
+
+    name: str
+    ids: tuple[str, ...]
+
+
+@wire_message("people.token.exchange", to="people", at=At.MANAGER, roles=ANYONE)
+@frozen
+class ExchangeAccessToken(Request[UserCertificate]):
+    """Get a certificate that is accepted for as long as the access token is valid. Any manager answers, without a write."""
+
+    token: str = field(repr=False)
+    csr_pem: bytes
+
+
+@wire_message("people.usage.get", to="people", at=At.MANAGER, roles=MANAGERS)
+@frozen
+class GetCredentialUses(Request[tuple[CredentialUse, ...]]):
+    """Get the last use of each credential that the receiving manager has seen."""
+
+
+@wire_message("people.usage.record", to="people", at=At.LEADER, roles=MANAGERS)
+@frozen
+class RecordCredentialUses(Request[None]):
+    """Write the last uses of credentials to the store."""
+
+    uses: tuple[CredentialUse, ...]

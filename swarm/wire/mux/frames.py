@@ -236,10 +236,12 @@ def encode_caller(peer: Peer, address: str) -> tuple[str, ...]:
     """Return the `Open.caller` value for a forwarded call: (role, node ID, cluster ID, address).
 
     For a user, the start of the certificate's validity is appended, because the leader rejects certificates that were
-    issued before a revocation.
+    issued before a revocation. The credential and the certificate's expiry follow; an older leader ignores them.
     """
     caller = (peer.role.value, peer.node_id, peer.cluster_id, address)
-    return (*caller, repr(peer.valid_from)) if peer.role is PeerRole.PERSON else caller
+    if peer.role is not PeerRole.PERSON:
+        return caller
+    return (*caller, repr(peer.valid_from), peer.credential, repr(peer.expires_at))
 
 
 def decode_caller(caller: Sequence[object]) -> tuple[Peer, str]:
@@ -248,7 +250,8 @@ def decode_caller(caller: Sequence[object]) -> tuple[Peer, str]:
         raise FrameError("a forwarded caller must be a (role, node, cluster, address) tuple of strings")
     role, node_id, cluster_id, address = (str(part) for part in caller[:4])
     try:
-        return Peer(PeerRole(role), node_id, cluster_id, valid_from=float(str(*caller[4:5]) or 0.0)), address
+        valid_from, expires_at = float(str(*caller[4:5]) or 0.0), float(str(*caller[6:7]) or 0.0)
+        return Peer(PeerRole(role), node_id, cluster_id, expires_at, valid_from, str(*caller[5:6])), address
     except ValueError:
         raise FrameError(f"a forwarded caller has the unknown role {role!r} or an invalid timestamp") from None
 

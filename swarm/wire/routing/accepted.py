@@ -81,4 +81,5 @@ class AcceptedLinks:
 
 def _make_session_key(peer: Peer, session: str) -> tuple[Peer, str]:
     # The certificate may be renewed between two connections of a session, so only the peer's identity is compared.
-    return Peer(peer.role, peer.node_id, peer.cluster_id), session
+    # The credential is part of it, so that an access token cannot join the session of the same user's login.
+    return Peer(peer.role, peer.node_id, peer.cluster_id, credential=peer.credential), session

@@ -163,6 +163,10 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "people.remove": lambda m: _describe_store_change("user.remove", *m.names),
     # Even a viewer can renew at will, so renewals must not use the space reserved for exec and file copy records.
     "people.renew": lambda m: evolve(describe_access("user.renew-login"), retention=Retention.REJECTIONS),
+    "people.token.create": lambda m: _describe_store_change("user.create-token", m.name, detail=m.description),
+    "people.token.revoke": lambda m: _describe_store_change(
+        "user.revoke-token", m.name, detail=" ".join(m.ids[:COMMAND_ARGS_MAX])
+    ),
     "people.write": _describe_user_change,
     "rebalancer.begin": lambda m: _describe_store_change("service.rebalance", m.service),
     "rebalancer.call_off": lambda m: _describe_store_change("task.cancel-move", m.task_id),
@@ -188,12 +192,14 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     control.service.history control.service.list control.service.progress control.service.why control.task.get
     control.task.list docker.connect doctor.examine drills.report examiner.examine files.get files.list files.read
     images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
+    people.token.exchange
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
     stacks.history stacks.progress stacks.upload
 """.split())  # noqa: SIM905  # fmt: skip
-"""The tags of requests that are recorded only when denied: all reads, and three others.
+"""The tags of requests that are recorded only when denied: all reads, and four others.
 
 `docker.connect` only tunnels requests, which are recorded individually. `ca.renew_expired` is sent by daemons.
+`people.token.exchange` precedes every command that uses an access token, and changes nothing.
 `node.unlock` only affects a locked manager, which can reach neither its own log nor the leader.
 """
 
@@ -204,6 +210,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     drills.stand_still drivers.answer drivers.begin drivers.confirm drivers.follow drivers.released examiner.relay
     examiner.relay_services examiner.relay_ways examiner.try_services examiner.try_ways examiner.waits_for_key exec.input
     exec.run_there images.find images.follow images.login images.needed images.survey images.trouble images.unused
+    people.usage.get people.usage.record
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside

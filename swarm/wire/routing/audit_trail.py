@@ -226,7 +226,17 @@ class AuditTrail:
         if operation.action in ("node.stop", "node.leave"):
             objects = (f"node/{self._node_id}",)
         detail, retention = operation.detail, operation.retention
-        return AuditRecord(self._now(), author, source, operation.action, objects, result, detail, retention)
+        return AuditRecord(
+            self._now(),
+            author,
+            source,
+            operation.action,
+            objects,
+            result,
+            detail,
+            retention,
+            credential=caller.credential,
+        )
 
     def _enqueue_record(self, record: AuditRecord) -> None:
         if self._find_leader is not None:

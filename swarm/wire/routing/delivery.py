@@ -60,7 +60,8 @@ class AuthorizedCall:
         link = self.incoming.link
         if self.peer is link.peer:
             return link.caller
-        return Caller(self.peer.node_id, self.peer.role.value, self.peer.cluster_id, self.address)
+        peer = self.peer
+        return Caller(peer.node_id, peer.role.value, peer.cluster_id, self.address, credential=peer.credential)
 
     def encode_result(self, reply: Any) -> bytes:
         """Redact and encode a reply or stream item. If encoding fails, raise a `SwarmError` that can be sent to the

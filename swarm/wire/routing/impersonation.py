@@ -72,7 +72,8 @@ class ImpersonatingClient:
     @property
     def caller(self) -> Caller:
         """The client's identity for actors and the audit log."""
-        return Caller(self.person.node_id, self.person.role.value, self.person.cluster_id, self.address)
+        peer = self.person
+        return Caller(peer.node_id, peer.role.value, peer.cluster_id, self.address, credential=peer.credential)
 
     async def _authorize_and_route(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
         """Authorize a message, and return its receiving actor and the function that redacts replies. A remote leader

@@ -83,7 +83,9 @@ class Link:
         self, owner: LinkOwner, peer: Peer, address: str, session: str, *, is_dialer: bool, is_single_lane: bool
     ) -> None:
         self.peer = peer
-        self.caller = Caller(peer.node_id, peer.role.value, peer.cluster_id, address, self.ref)
+        self.caller = Caller(
+            peer.node_id, peer.role.value, peer.cluster_id, address, self.ref, credential=peer.credential
+        )
         """The peer's identity, in the form that is passed to the actors that handle its messages."""
         self.remote_address = address
         """The peer's host:port: the address that was dialed, or the source address of its first connection."""

@@ -9,12 +9,15 @@ from swarm.actors.identity.join import NodeIdentity, NodeSettings
 from swarm.ca import certificates as pki
 from swarm.ca.identity import PeerRole
 from swarm.ca.roots import hash_root_key
+from swarm.model.ids import ClusterId, NodeId
+from swarm.model.objects import Cluster
 from swarm.ports.clock import wall_seconds
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.doubles.memory_files import MemoryFiles
 from swarm.wire.https import HttpsError
+from swarm.wire.signer import issue_certificate
 from tests.actors.identity.test_authority import SetClock
 from tests.ca.external_ca import handle_sign_request
 
@@ -80,3 +83,16 @@ async def test_invalid_settings_are_rejected_before_contacting_the_external_ca(
     with pytest.raises(SwarmError, match=says) as caught:
         await bootstrap_cluster(StateDir(MemoryFiles()), root, urls, nobody)
     assert caught.value.code is ErrorCode.INVALID
+
+
+async def test_external_ca_must_bind_a_certificate_to_its_access_token() -> None:
+    cluster = Cluster(ClusterId("c"), root_certificate=ROOT, signers=URLS)
+    arguments = cluster, pki.create_csr(OTHER_KEY), NodeId("anna"), PeerRole.PERSON, NOW, SERIAL
+
+    async def drop_token(url: str, body: bytes, root_pem: bytes) -> bytes:
+        return await ask(url, body.replace(b"swarm-token-abc", b"swarm-person"), root_pem)
+
+    peer = pki.verify_chain(await issue_certificate(*arguments, ask, "abc"), ROOT, NOW)
+    assert (peer.role, peer.node_id, peer.credential) == (PeerRole.PERSON, "anna", "token/abc")
+    with pytest.raises(SwarmError, match="differs from the request"):
+        await issue_certificate(*arguments, drop_token, "abc")

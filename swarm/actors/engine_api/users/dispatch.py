@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from attrs import define, field, frozen
 
-from swarm.actors.control.user_permissions import authenticate_peer, authorize_message
+from swarm.actors.control.user_permissions import authenticate_peer, authorize_message, refuse_credential_request
 from swarm.actors.engine_api.cluster.answers import is_flag_set
 from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.dispatch import ApiDispatcher
@@ -33,7 +33,7 @@ from swarm.actors.engine_api.user_requests import (
     rebuild_request,
 )
 from swarm.actors.engine_api.users.inspection import filter_container_inspection, filter_exec_inspection
-from swarm.actors.engine_api.users.rights import RouteBackend, authorize_route
+from swarm.actors.engine_api.users.rights import RouteBackend, authorize_route, find_route_rule
 from swarm.actors.engine_api.versions import check_api_version
 from swarm.ca.identity import Peer
 from swarm.docker_api.containers import render_containers
@@ -123,8 +123,10 @@ class UserApiDispatcher:
 
     async def _dispatch(self, request: HttpRequest) -> HandlerResult:
         view = await self.programs.elsewhere.cluster.view()
-        user = authenticate_peer(view, self.peer)
+        user = authenticate_peer(view, self.peer, self.cluster.node.clock.now())
         entry = authorize_route(user, request.method, request.path)
+        if (rule := find_route_rule(request.method, request.path)) is not None:
+            refuse_credential_request(self.peer, rule.like)  # `GET /swarm` reads the join tokens without a message
         if entry is None:  # an admin
             return await self.front.dispatch(request)
         match entry.way:

@@ -81,7 +81,7 @@ class DockerEndpoint(Actor):
         from swarm.actors.engine_api.cluster.visible import filter_view
         from swarm.actors.engine_api.users.dispatch import UserApiDispatcher
 
-        peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id)
+        peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id, credential=caller.credential)
         client = ImpersonatingClient(self._node.router, peer, caller.address)
         cluster = evolve(self._api.cluster, person=client, filter_view=partial(filter_view, peer))
         front = ApiDispatcher(AuditingEngineBackend(self._api.engine, cluster), self.job, self._node.clock)

@@ -14,7 +14,7 @@ import trio
 from attrs import evolve
 
 from swarm.actors.context import NodeNet
-from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
@@ -29,7 +29,15 @@ from swarm.testing.faults import pick_manager
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
 from swarm.wire.messages.control import UpdateService
-from swarm.wire.messages.users import LogIn, RemoveUsers, RenewLogin, WriteUser
+from swarm.wire.messages.users import (
+    CreateAccessToken,
+    ExchangeAccessToken,
+    LogIn,
+    RemoveUsers,
+    RenewLogin,
+    RevokeAccessTokens,
+    WriteUser,
+)
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import DenyAllHandler
 from tests.sim.storm.features.base import Action, Feature, get_target_actor
@@ -83,7 +91,7 @@ class Users(Feature):
         self.story.send = self._send
 
     def actions(self) -> Sequence[Action]:
-        return (self.log_in, self.log_in, self.renew, self.remove, self.escalate)
+        return (self.log_in, self.log_in, self.renew, self.remove, self.escalate, self.use_token, self.revoke_token)
 
     async def log_in(self) -> None:
         """Add or invite the user, perhaps revoking older logins, and log in with the token."""
@@ -99,6 +107,18 @@ class Users(Feature):
         key = self._credentials.key_pem
         issued = await self._ask_as_user(RenewLogin(create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
+
+    async def use_token(self) -> None:
+        """Send the following requests with a new access token in place of the login."""
+        created = await self.story.ask_as_admin(CreateAccessToken(USER, self.draw.pick((60.0, 86400.0))))
+        key = generate_key(self.draw.bytes(KEY_RANDOM_BYTES))
+        issued = await self.story.ask_as_admin(ExchangeAccessToken(created.token, create_csr(key)))
+        self._credentials = Credentials(issued.pem, key, issued.root_pem)
+
+    async def revoke_token(self) -> None:
+        user = self._find_user()
+        if user is not None and user.access_tokens:
+            await self.story.ask_as_admin(RevokeAccessTokens(USER, (self.draw.pick(user.access_tokens).id,)))
 
     async def remove(self) -> None:
         await self.story.ask_as_admin(RemoveUsers((USER,)))
@@ -131,7 +151,7 @@ class Users(Feature):
 
     async def _ask_as_user(self, request: Request[Any]) -> Any:
         """Send a request with the user's certificate. A manager that cannot be reached with it counts as DENIED."""
-        existed, changes = self._exists(), self._user_changes
+        existed, changes = self._has_credential(), self._user_changes
         ports = SimPorts(self._laptop, self.world.network, self.world.level)
         address = self.world.nodes[pick_manager(self.world)].machine.address
         failure: SwarmError | None = None
@@ -151,8 +171,16 @@ class Users(Feature):
         if failure is not None:
             raise failure
         if not existed and changes == self._user_changes:
-            self.world.checkers.fail(f"{type(request).__name__} of {USER} was answered after the user was removed")
+            self.world.checkers.fail(
+                f"{type(request).__name__} of {USER} was answered after the credential was revoked"
+            )
         return answer
+
+    def _has_credential(self) -> bool:
+        """Return whether the user exists, and so does the access token if one is in use."""
+        assert self._credentials is not None, "the user logged in after the boot"
+        user, token_id = self._find_user(), parse_peer(self._credentials.certificate_pem).token_id
+        return user is not None and (not token_id or any(token.id == token_id for token in user.access_tokens))
 
     def _exists(self) -> bool:
         return self._find_user() is not None
