@@ -7,6 +7,8 @@ service is written, so that the author sees the mistake instead of every node fa
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import Any
 
 from swarm.model.text.quote import quote_input
 
@@ -22,6 +24,9 @@ is reserved and never resolves (RFC 2606).
 """
 PINNED_TAG_DIGITS = 12
 """The number of digest digits in the tag of a pinned image name."""
+
+UPLOAD_CHUNK_BYTES_MAX = 1024 * 1024
+"""The maximum uncompressed size of one chunk of an uploaded layer. A daemon relays a chunk in a few milliseconds."""
 
 _HOST_LABEL_PATTERN = r"[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?"
 _HOST_PATTERN = re.compile(rf"(?:{_HOST_LABEL_PATTERN}(?:\.{_HOST_LABEL_PATTERN})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?\Z")
@@ -85,6 +90,20 @@ def abbreviate_image(image: str) -> str:
     """Return the reference with its digest abbreviated."""
     name, at, digest = image.partition("@")
     return name + at + digest[:SHORT_DIGEST_LENGTH]
+
+
+def list_registry_digests(description: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the digests under which an engine has pulled or pushed an image, given the image's inspect result."""
+    return tuple([str(reference).rpartition("@")[2] for reference in description.get("RepoDigests") or ()])
+
+
+def is_locally_built(description: Mapping[str, Any]) -> bool | None:
+    """Return whether an image was built or loaded in the engine that describes it, or None if the engine does not say."""
+    digests = list_registry_digests(description)
+    if not digests or (description.get("Identity") or {}).get("Build"):
+        return True
+    # With the containerd store, even a built image has a digest, which equals its ID. Only `Identity` could tell.
+    return None if description["Id"] in digests and "Identity" not in description else False
 
 
 def _find_reference_syntax_error(image: str) -> str | None:

@@ -124,6 +124,8 @@ ACCESS_TOKENS_VERSION = 9
 """The version that added users' access tokens, login records, and credentials in audit records. Only managers need to
 support it.
 """
+IMAGE_UPLOADS_VERSION = 9
+"""The version that added image uploads over a login, and the platforms and additional names of a node's images."""
 VERSION = RELEASES_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.

@@ -12,6 +12,7 @@ from swarm.transfer import messages as api
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import HoldersUnreachable
 from swarm.transfer.images.image_transfer import ImageNotFound, ImageTransfer
+from swarm.transfer.images.uploads import ImageUploads, UploadRejected
 from swarm.transfer.messages import Done, Failure, FailureKind, assert_result_type
 from swarm.transfer.service import OnProgress
 from swarm.transfer.state_files import is_disk_full
@@ -32,6 +33,7 @@ class RequestDispatcher:
     def __init__(
         self,
         images: ImageTransfer,
+        uploads: ImageUploads,
         engine: LocalEngine,
         port: int,
         migration: VolumeMigration,
@@ -39,6 +41,7 @@ class RequestDispatcher:
         failover: FailoverHandler,
     ) -> None:
         self._images = images
+        self._uploads = uploads
         self._engine = engine
         self._port = port
         self._migration = migration
@@ -63,6 +66,8 @@ class RequestDispatcher:
             return await self._handle_image_request(request, on_progress)
         except ImageNotFound as error:
             return Failure.from_error(FailureKind.IMAGE_NOT_FOUND, error)
+        except UploadRejected as error:
+            return Failure.from_error(FailureKind.UPLOAD_REJECTED, error)
         except BlobDiskFull as error:
             return Failure.from_error(FailureKind.NO_SPACE, error)
         except HoldersUnreachable as error:
@@ -85,6 +90,16 @@ class RequestDispatcher:
                 return assert_result_type(request, (await images.share(request.image, on_progress)).summarize())
             case api.FetchImage():
                 return assert_result_type(request, (await images.fetch(request, on_progress)).summarize())
+            case api.BeginUpload():
+                return assert_result_type(request, api.MissingLayers(*await self._uploads.begin(request)))
+            case api.WriteUpload():
+                await self._uploads.write(request)
+                return assert_result_type(request, Done())
+            case api.FinishUpload():
+                return assert_result_type(request, (await self._uploads.finish(request)).summarize())
+            case api.AbortUpload():
+                self._uploads.abort(request.upload_id)
+                return assert_result_type(request, Done())
             case api.GetImageProvenance():
                 return assert_result_type(request, await images.find_provenance(request.image))
             case api.ResolveDigest():

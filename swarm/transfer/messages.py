@@ -11,6 +11,7 @@ from typing import ClassVar, Generic, TypeAlias, TypeVar
 
 from attrs import field, frozen
 
+from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
 
 R = TypeVar("R")
@@ -41,6 +42,7 @@ class FailureKind(Enum):
     UNREACHABLE = "unreachable"
     """No node that has the image accepts connections."""
     ENGINE_REFUSED = "engine-refused"
+    UPLOAD_REJECTED = "upload-rejected"
     VOLUME_IN_USE = "volume-in-use"
     REPLICA_GONE = "replica-gone"
     UNKNOWN_TOKEN = "unknown-token"
@@ -78,6 +80,8 @@ class ImageSummary:
     """Whether the image came from another node, rather than being built, loaded or pulled here."""
     used_at: float = 0.0
     """The time at which the image arrived or was last needed, in seconds since the epoch."""
+    platform: Platform = Platform()
+    names: tuple[SharedName, ...] = ()
 
 
 @frozen
@@ -160,6 +164,57 @@ class FetchImage(TransferRequest[ImageSummary]):
     """Whether to tag the image with the NAME part of `image`. If False, the image gets only its immutable
     `swarm.invalid/` name.
     """
+    names: tuple[SharedName, ...] = ()
+    """The names under which the image was shared. This node reports them too, so they outlive the original holder."""
+
+
+@frozen
+class MissingLayers:
+    """The result of `BeginUpload`."""
+
+    layers: tuple[str, ...]
+    digest: str = ""
+    """The image's digest if this node already has the image."""
+
+
+@frozen
+class BeginUpload(TransferRequest[MissingLayers]):
+    """Start receiving an image from a user. The upload must be ended with `AbortUpload`, even after a success."""
+
+    upload_id: str
+    name: str
+    image_id: str
+    layers: tuple[str, ...]
+    platform: Platform
+    reusable: tuple[str, ...] = ()
+    """The digests of the images whose layers the upload may reuse."""
+
+
+@frozen
+class WriteUpload(TransferRequest[Done]):
+    """Append a zlib-compressed chunk to a layer of an upload."""
+
+    upload_id: str
+    layer: str
+    data: bytes = field(repr=False)
+    is_last: bool = False
+
+
+@frozen
+class FinishUpload(TransferRequest[ImageSummary]):
+    """Import an uploaded image into the engine, and make it available to other nodes."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True  # an interrupted upload must not leave an image behind
+
+    upload_id: str
+    config: bytes = field(repr=False)
+
+
+@frozen
+class AbortUpload(TransferRequest[Done]):
+    """End an upload and delete its files."""
+
+    upload_id: str
 
 
 @frozen
@@ -325,6 +380,10 @@ ImageRequest: TypeAlias = (
     GetImageInventory
     | ShareImage
     | FetchImage
+    | BeginUpload
+    | WriteUpload
+    | FinishUpload
+    | AbortUpload
     | GetImageProvenance
     | ResolveDigest
     | MarkImagesUsed

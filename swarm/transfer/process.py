@@ -43,6 +43,7 @@ from swarm.transfer.images.blob_exchange import BlobExchange
 from swarm.transfer.images.catalog import ImageCatalog
 from swarm.transfer.images.image_transfer import ImageTransfer
 from swarm.transfer.images.registry import REGISTRY_HTTP_LIMITS, LoopbackRegistry, open_registry_listener
+from swarm.transfer.images.uploads import ImageUploads
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import PeerEndpoint
 from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, REGISTRY_FILE, is_disk_full
@@ -149,7 +150,8 @@ async def main(engine_socket: str, directory: Path) -> None:
         )
         migration = VolumeMigration(engine, endpoint.dial)
         replication = VolumeReplication(engine, endpoint.dial, directory)
-        dispatcher = RequestDispatcher(images, engine, port, migration, replication, FailoverHandler(engine))
+        uploads = ImageUploads(images, engine, blobs, catalog, clock)
+        dispatcher = RequestDispatcher(images, uploads, engine, port, migration, replication, FailoverHandler(engine))
 
         async def route_http_request(request: HttpRequest) -> HandlerResult:
             if request.path.startswith(REPLICATION_URL_PREFIX):
@@ -159,13 +161,14 @@ async def main(engine_socket: str, directory: Path) -> None:
             return await images.exchange.handle_http(request)
 
         def has_work() -> bool:
-            return images.has_work or migration.has_work or replication.has_work
+            return images.has_work or uploads.has_work or migration.has_work or replication.has_work
 
         nursery.start_soon(HttpServer(registry.handle_http, REGISTRY_HTTP_LIMITS).serve, registry_listener)
         nursery.start_soon(replication.run)
         nursery.start_soon(endpoint.serve, route_http_request, peer_listeners)
         nursery.start_soon(_expire_blobs, blobs)
         await serve_daemon(open_process_channel(stream), endpoint, dispatcher, has_work)
+        uploads.abort_all()
         nursery.cancel_scope.cancel()
 
 

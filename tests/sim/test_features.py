@@ -32,6 +32,7 @@ WRITES: Final = frozenset("""
     control.run.start control.service.create control.service.remove control.service.rollback control.service.update
     control.token control.unlock_key drills.start driver-volumes.create driver-volumes.update exec.run
     files.create files.remove files.update images.offer images.prune images.prune_all images.remove images.renew_login
+    images.create_login uploads.chunk uploads.complete uploads.open
     images.spread networks.create networks.remove node.leave node.stop node.unlock
     people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
     people.token.create people.token.revoke
@@ -44,7 +45,7 @@ READS: Final = frozenset("""
     ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
-    examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.origin images.resolve
+    examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.lookup images.origin images.resolve
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
     people.token.exchange
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read

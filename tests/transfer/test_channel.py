@@ -9,6 +9,7 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
+from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
 from swarm.transfer import channel as frames
 from swarm.transfer import messages as api
@@ -20,6 +21,14 @@ EXCHANGES: list[tuple[Any, object]] = [
     (api.GetImageInventory(), api.ImageInventory((IMAGE,), 4243, "/var/lib/docker", False)),
     (api.ShareImage("app"), IMAGE),
     (api.FetchImage("app@sha256:a", ("w1:1",), "w2:1", False), IMAGE),
+    (api.FetchImage("app@sha256:a", (), "w2:1", False, (SharedName("app:1", 5.0, True),)), IMAGE),
+    (
+        api.BeginUpload("u", "app:1", "sha256:a", ("sha256:b",), Platform("arm64", "linux"), ("sha256:c",)),
+        api.MissingLayers(("sha256:b",)),
+    ),
+    (api.WriteUpload("u", "sha256:b", b"\x00\xff", True), api.Done()),
+    (api.FinishUpload("u", b"{}"), IMAGE),
+    (api.AbortUpload("u"), api.Done()),
     (api.GetImageProvenance("app"), api.ImageProvenance(None, ("sha256:b",), "")),
     (api.ResolveDigest("app", "anna", "secret"), api.ResolvedDigest("sha256:a")),
     (api.MarkImagesUsed(("sha256:a",)), api.Done()),

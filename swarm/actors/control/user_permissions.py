@@ -46,6 +46,8 @@ from swarm.plan.access.requirements import (
 )
 from swarm.plan.access.revisions import find_root_access
 from swarm.plan.access.tokens import require_valid_token
+from swarm.plan.images.access import list_shared_names, make_image_name_test
+from swarm.plan.images.uploads import require_own_image_name
 from swarm.plan.ownership import resolve_user
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
@@ -58,6 +60,7 @@ from swarm.wire.messages import (
     doctor,
     events,
     exec,
+    image_uploads,
     images,
     locks,
     names,
@@ -144,6 +147,12 @@ REQUEST_ALLOW_LIST = AllowList({
     FileCopySpec: allow_fields("path is_written keeps_owners"),
     exec.FindFile: allow_fields("path"),
     exec.EngineConnection: {},
+    # `_check_image_upload` checks `name`, and `_check_image_owner` checks `digest`. The manager accepts an `upload_id`
+    # only from the user who opened the upload.
+    image_uploads.UploadImage: {"platform": NESTED_FIELDS_RULE, **allow_fields("name image_id layers plan_only sends_all")},
+    image_uploads.SendLayerChunk: allow_fields("upload_id layer data is_last"),
+    image_uploads.CompleteUpload: allow_fields("upload_id config"),
+    images.SpreadImage: allow_fields("digest nodes"),
     networks.CreateNetwork: {
         "name": require_own_names("NAME", "network"),
         "labels": LABELS_RULE,
@@ -220,6 +229,19 @@ def _check_own_user(view: StoreView, user: User, message: CreateAccessToken | Re
         require_role(user, UserRole.ADMIN, "managing the tokens of another user")
 
 
+def _check_image_upload(view: StoreView, user: User, message: image_uploads.UploadImage) -> None:
+    require_own_image_name(view, user, message.name)
+
+
+def _check_image_owner(view: StoreView, user: User, message: images.SpreadImage) -> None:
+    is_own_name = make_image_name_test(view, user)
+    if not any(is_own_name(shared.name) for shared in list_shared_names(view, message.digest)):
+        text = (
+            f"{user.name} may not distribute image {truncate_input(message.digest)}: it belongs to none of their stacks"
+        )
+        raise SwarmError(ErrorCode.DENIED, text)
+
+
 def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     """Check that the user may run exec processes in the service. Every revision that still has running tasks is
     checked, since an old task may have more privileges than the current spec.
@@ -283,6 +305,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     stacks.ListReleases: _VIEWER_RULE,
     stacks.WatchRelease: _VIEWER_RULE,
     images.ListImages: _VIEWER_RULE,
+    images.LookUpImage: _VIEWER_RULE,
     usage.GetUsage: _VIEWER_RULE,
     control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
     control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
@@ -294,6 +317,10 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     stacks.RemoveStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
     cron_runs.StartJobRun: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
     exec.RunExec: PermissionRule(UserRole.DEPLOYER, _check_exec),
+    image_uploads.UploadImage: PermissionRule(UserRole.DEPLOYER, _check_image_upload),
+    image_uploads.SendLayerChunk: _DEPLOYER_RULE,
+    image_uploads.CompleteUpload: _DEPLOYER_RULE,
+    images.SpreadImage: PermissionRule(UserRole.DEPLOYER, _check_image_owner),
     networks.CreateNetwork: _DEPLOYER_RULE,
     networks.RemoveNetworks: _DEPLOYER_RULE,
     volumes.SetVolumeReplication: _DEPLOYER_RULE,

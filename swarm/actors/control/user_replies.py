@@ -43,6 +43,8 @@ from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, ServiceWriteResult, UpdateService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.image_uploads import CompleteUpload
+from swarm.wire.messages.images import LookUpImage, SpreadImage
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.secrets import ListFiles
 
@@ -68,6 +70,8 @@ def filter_reply(user: User, message: Any, reply: Any) -> Any:
         return _filter_error(reader, reply)
     if isinstance(message, GetNames):
         return reply if message.what in PUBLIC_NAME_KINDS else tuple([name for name in reply if owns_name(user, name)])
+    if isinstance(message, CompleteUpload | LookUpImage | SpreadImage):
+        return reply  # a digest or node names, which `swarm image ls` shows to every user
     if isinstance(message, ListFiles):
         reply = tuple([file for file in reply if is_visible_file(user, file)])
     visible = _filter_value(reader, reply)

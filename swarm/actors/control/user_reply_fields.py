@@ -95,6 +95,7 @@ from swarm.wire.messages.cron_runs import StartJobRunResult
 from swarm.wire.messages.doctor import ExaminationProgress
 from swarm.wire.messages.events import EventBatch
 from swarm.wire.messages.exec import ExecOutput
+from swarm.wire.messages.image_uploads import UploadTicket
 from swarm.wire.messages.images import ImageView
 from swarm.wire.messages.networks import CreateNetworkResult, NetworkDetails, NetworkNode, NetworkService, NetworkView
 from swarm.wire.messages.node import MemberView, NodeStatusView, TaskLogLine
@@ -422,7 +423,8 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     specs.DiskSpace: _build_field_rules("path size_bytes free_bytes inodes free_inodes"),
     specs.TunnelKey: _build_field_rules("generation public"),
-    specs.HostedImage: _build_field_rules("digest name size_bytes"),
+    specs.HostedImage: _build_field_rules("digest name size_bytes platform names"),
+    specs.SharedName: _build_field_rules("name shared_at is_uploaded"),
     specs.StandaloneContainer: _build_field_rules("id network names address address_ipv6"),
     NodeStatus: _build_field_rules("state address since", message=filter_text),
     ManagerStatus: _build_field_rules("raft_id address"),
@@ -495,6 +497,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     FileView: _build_field_rules("kind name number size_bytes labels created_at updated_at kept users template driver"),
     FileConsumer: _build_field_rules("service number is_current is_updating"),
     ConfigContent: _build_field_rules("number data"),
+    UploadTicket: _build_field_rules("upload_id missing digest"),
     ImageView: _build_field_rules("name digest size_bytes nodes services", trouble=_filter_texts),
     CreateNetworkResult: _build_field_rules("network", warnings=_filter_texts),
     UpdateFileResult: _build_field_rules("file is_new services"),

@@ -19,11 +19,12 @@ from swarm.actors.dispatcher.permissions import truncate_status_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Kind, Transaction
 from swarm.model.ids import NodeId
+from swarm.model.specs import HostedImage
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.plan.images.access import find_substitute_image_name, may_assign_image_name
+from swarm.plan.images.access import find_substitute_image_name, list_shared_names, may_assign_image_name
 from swarm.plan.images.holders import find_image_holders
 from swarm.plan.images.needs import (
     ImageDeletionGrants,
@@ -32,7 +33,10 @@ from swarm.plan.images.needs import (
     find_image_consumers,
     plan_image_replicas,
 )
+from swarm.plan.images.platforms import can_run_image
 from swarm.plan.images.registry_credentials import (
+    REGISTRY_HOST_LABEL,
+    REGISTRY_USER_LABEL,
     RENEW_RETRY_DELAY_S,
     RegistryLogin,
     decode_registry_login,
@@ -42,10 +46,18 @@ from swarm.plan.images.registry_credentials import (
     make_registry_secret_name,
     may_read_registry_login,
 )
+from swarm.plan.images.uploads import (
+    choose_upload_target,
+    find_image_by_name,
+    find_uploading_deployer,
+    list_prefetching_nodes,
+    plan_upload_evictions,
+    require_upload_support,
+)
 from swarm.plan.images.views import ClusterImage, list_cluster_images, match_images
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.requests.lookup import find_node
-from swarm.plan.requests.secrets import update_file
+from swarm.plan.requests.secrets import create_file, update_file
 from swarm.ports import threads
 from swarm.ports.probes import kill_process_group
 from swarm.runtime.actor import handles
@@ -54,7 +66,8 @@ from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import join_address
 from swarm.wire.messages import images as api
-from swarm.wire.messages.secrets import UpdateFile
+from swarm.wire.messages.image_uploads import AssignUpload, PublishUpload, UploadAssignment
+from swarm.wire.messages.secrets import CreateFile, UpdateFile
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +79,10 @@ RECORDED_ERRORS_MAX = 1_000
 STORE_WATCH_WINDOW = 64
 UNUSED_IMAGE_REPORT_TIMEOUT_S = 15.0
 """Seconds that a node has to report its unused images. The timeout allows for the node's transfer process to start first."""
-
+UPLOAD_REPORT_TIMEOUT_S = 30.0
+"""Seconds that a node has to report an image that it has imported."""
+UPLOAD_REPORT_POLL_INTERVAL_S = 0.01
+"""Seconds between checks for that report. Each check looks at one node in the local view, and a deploy waits for it."""
 
 LOGIN_COMMAND_TIMEOUT_S = 60.0
 PASSWORD_BYTES_MAX = 64 * 1024
@@ -145,6 +161,7 @@ class ImagesActor(OperatorApiActor):
                 reply,
                 offered_name=find_substitute_image_name(view, image),
                 may_assign_name=may_assign_image_name(view, image),
+                names=tuple(list_shared_names(view, request.digest)),
             )
 
         self._serve_read(turn, False, build_reply)
@@ -181,6 +198,53 @@ class ImagesActor(OperatorApiActor):
         if len(self._errors) > RECORDED_ERRORS_MAX:
             del self._errors[next(iter(self._errors))]
 
+    # --- uploads ---------------------------------------------------------------------------------------------------
+    @handles(AssignUpload)
+    def assign_upload(self, request: AssignUpload, turn: Turn[UploadAssignment]) -> None:
+        """Check an upload, choose the node that receives it, and delete the uploader's outdated uploads."""
+        manager_id = NodeId(turn.caller.node_id) or self._node_id
+
+        def build_reply(view: StoreView) -> UploadAssignment:
+            deployer = find_uploading_deployer(view, request.user, request.name)
+            require_upload_support(view)
+            target = choose_upload_target(view, deployer, request.name, request.platform, manager_id)
+            evicted = set(plan_upload_evictions(view, deployer, request.name, self._clock.now()))
+            for node in view.nodes() if evicted and not request.plan_only else ():
+                if digests := tuple([image.digest for image in node.description.images if image.digest in evicted]):
+                    self._send_image_instructions(node.id, api.ImageInstructions(forget=digests))
+            return UploadAssignment(target.node_id, tuple([one for one in target.reusable if one not in evicted]))
+
+        self._serve_read(turn, False, build_reply)
+
+    @handles(PublishUpload)
+    def publish_upload(self, request: PublishUpload, turn: Turn[None]) -> None:
+        """Reply once the receiving node has reported an upload, and have the nodes that will need the image fetch it."""
+        self.answer_in_job(turn, self._publish_upload, request)
+
+    async def _publish_upload(self, request: PublishUpload) -> None:
+        def find_reported_image() -> HostedImage | None:
+            node = self._local_view().node(request.node_id)
+            for image in () if node is None else node.description.images:
+                times = [shared.shared_at for shared in image.names if shared.name == request.name]
+                if image.digest == request.digest and max(times, default=-1.0) >= request.shared_at:
+                    return image
+            return None
+
+        deadline = trio.current_time() + UPLOAD_REPORT_TIMEOUT_S
+        while (image := find_reported_image()) is None:
+            if trio.current_time() > deadline:
+                raise SwarmError(ErrorCode.TIMEOUT, f"the managers have not recorded image {request.name}; try again")
+            await trio.sleep(UPLOAD_REPORT_POLL_INTERVAL_S)
+        instructions = api.ImageInstructions(bring=(f"{request.name}@{request.digest}",))
+        for node_id in list_prefetching_nodes(self._local_view(), request.name, image.platform):
+            if node_id != request.node_id:
+                self._send_image_instructions(node_id, instructions)
+
+    @handles(api.LookUpImage)
+    def look_up_image(self, request: api.LookUpImage, turn: Turn[str]) -> None:
+        """Resolve an image name to the digest of an image that the cluster has."""
+        self._serve_read(turn, False, lambda view: find_image_by_name(view, request.image, request.service))
+
     # --- logins ----------------------------------------------------------------------------------------------------
     @handles(api.GetRegistryLogin)
     def get_registry_login(self, request: api.GetRegistryLogin, turn: Turn[api.RegistryLoginReply]) -> None:
@@ -210,6 +274,28 @@ class ImagesActor(OperatorApiActor):
             await self._renew_registry_credentials(request.host, login)
 
         self.answer_in_job(turn, renew)
+
+    @handles(api.CreateRegistryLogin)
+    def create_login(self, request: api.CreateRegistryLogin, turn: Turn[None]) -> None:
+        """Store a login with a renewal command. The command runs first, so a failure leaves the previous login intact."""
+        if not request.username or not request.command:
+            raise SwarmError(ErrorCode.INVALID, "a registry login needs a username and a command")
+        author, name = self._get_author(turn), make_registry_secret_name(request.host)
+        labels = {REGISTRY_HOST_LABEL: request.host, REGISTRY_USER_LABEL: request.username}
+
+        async def create() -> None:
+            login = await run_renewal_command(request.host, RegistryLogin(request.username, "", request.command))
+            data = encode_registry_login(login)
+
+            async def decide(view: StoreView) -> tuple[Transaction, None]:
+                now = self._clock.now()
+                if find_registry_secret(view, request.host) is None:
+                    return create_file(view, CreateFile(FileKind.SECRET, name, data, labels), now), None
+                return update_file(view, UpdateFile(FileKind.SECRET, name, data, labels), author, now), None
+
+            await self._commit_with_retry(decide, author)
+
+        self.answer_in_job(turn, create)
 
     async def _renew_registry_credentials(self, host: str, login: RegistryLogin) -> None:
         data = encode_registry_login(await run_renewal_command(host, login))
@@ -276,7 +362,9 @@ class ImagesActor(OperatorApiActor):
 
     @handles(api.SpreadImage)
     def spread_image(self, request: api.SpreadImage, turn: Turn[tuple[str, ...]]) -> None:
-        """Tell each selected node that lacks the image to fetch it. By default, all ready nodes are selected."""
+        """Tell each selected node that lacks the image to fetch it. By default, all ready nodes that can run
+        the image are selected.
+        """
 
         def build_reply(view: StoreView) -> tuple[str, ...]:
             image = next((image for image in list_cluster_images(view) if image.image.digest == request.digest), None)
@@ -284,7 +372,11 @@ class ImagesActor(OperatorApiActor):
                 raise SwarmError(ErrorCode.NOT_FOUND, f"no node has image {request.digest}")
             have = {node.id for node in image.nodes}
             targets = [find_node(view, name) for name in dict.fromkeys(request.nodes)] or [
-                node for node in view.nodes() if node.status.state is NodeState.READY and node.id in self._followers
+                node
+                for node in view.nodes()
+                if node.status.state is NodeState.READY
+                and node.id in self._followers
+                and (node.id in have or can_run_image(node.description.platform, image.image.platform))
             ]
             order = api.ImageInstructions(bring=(f"{image.image.name}@{request.digest}",))
             for node in targets:

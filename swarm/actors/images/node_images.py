@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -25,10 +26,19 @@ from swarm.plan.images.needs import IMAGE_DELETION_GRANT_TTL_S, normalize_image_
 from swarm.plan.images.registry_credentials import get_registry_host
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
+from swarm.runtime.scope import run_shielded
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, TransferRequest, UnusedImage
 from swarm.transfer.service import OnProgress, TransferService, ignore_progress
 from swarm.wire.addresses import join_address, split_address
+from swarm.wire.messages.image_uploads import (
+    ENGINE_REFUSED_DETAIL,
+    CompleteUpload,
+    ImportedImage,
+    OpenUploadOnNode,
+    SendLayerChunk,
+    UploadTicket,
+)
 from swarm.wire.messages.images import (
     FindImage,
     FindNeededImages,
@@ -68,6 +78,7 @@ OFFER_POLL_INTERVAL_S = 0.1
 ERROR_CODES_BY_KIND = {
     FailureKind.IMAGE_NOT_FOUND: ErrorCode.NOT_FOUND,
     FailureKind.ENGINE_REFUSED: ErrorCode.PRECONDITION,
+    FailureKind.UPLOAD_REJECTED: ErrorCode.INVALID,
 }
 """The error code for each kind of transfer process error. All other kinds are temporary."""
 
@@ -99,6 +110,8 @@ class NodeImages:
         """The port on which the transfer process listens for other nodes, or 0 until the process has reported its port."""
         self._removed_nodes: tuple[str, ...] = ()
         """The latest list of removed nodes from the leader."""
+        self._open_uploads: dict[str, str] = {}
+        """The image names of the uploads that accept data, by upload ID."""
 
     # --- the process -----------------------------------------------------------------------------------------------
     async def run(self) -> None:
@@ -136,7 +149,10 @@ class NodeImages:
         self._unused = {image.digest: image.used_at for image in inventory.images}
         self._is_full = inventory.is_disk_full
         images = {
-            image.digest: (HostedImage(image.digest, image.name, image.size_bytes), image.id)
+            image.digest: (
+                HostedImage(image.digest, image.name, image.size_bytes, image.platform, image.names),
+                image.id,
+            )
             for image in inventory.images
         }
         if (images, inventory.port) != (self._held, self._port):
@@ -294,7 +310,9 @@ class NodeImages:
         addresses = tuple([holder.address for holder in reply.holders])
         me = join_address(reply.host, self._port)
         recorded = f"{reply.offered_name}@{digest}" if reply.offered_name else image
-        result = await self._call_transfer_process(transfer.FetchImage(recorded, addresses, me, reply.may_assign_name))
+        result = await self._call_transfer_process(
+            transfer.FetchImage(recorded, addresses, me, reply.may_assign_name, reply.names)
+        )
         if isinstance(result, Failure):
             if result.kind is FailureKind.UNREACHABLE and not reply.holders:
                 return None  # the image was deleted here, and the managers do not know that yet
@@ -363,6 +381,54 @@ class NodeImages:
                 return OfferProgress("", offered.digest, offered.size_bytes)
             await trio.sleep(OFFER_POLL_INTERVAL_S)
         raise SwarmError(ErrorCode.UNAVAILABLE, f"the managers have not recorded image {image} yet; try again")
+
+    # --- for uploads over a login ----------------------------------------------------------------------------------
+    async def hold_upload(self, opening: OpenUploadOnNode, on_ticket: Callable[[UploadTicket], object]) -> None:
+        """Start an upload, pass its ticket to `on_ticket`, and keep it open until this call is canceled. Raises
+        `SwarmError`.
+        """
+        upload_id, image = opening.upload_id, opening.image
+        begin = transfer.BeginUpload(
+            upload_id, image.name, image.image_id, image.layers, image.platform, opening.assignment.reusable
+        )
+        try:
+            missing = await self._run_upload_step(begin)
+            on_ticket(UploadTicket(upload_id, missing.layers, missing.digest))
+            if not image.plan_only:  # a dry run is not audited, so it must not accept data
+                self._open_uploads[upload_id] = image.name
+            await trio.sleep_forever()
+        finally:
+            self._open_uploads.pop(upload_id, None)
+            await run_shielded(partial(self._process.ask, transfer.AbortUpload(upload_id)))
+
+    async def write_upload(self, chunk: SendLayerChunk) -> None:
+        """Append a chunk to a layer of an upload. Raises `SwarmError`."""
+        self._get_upload_name(chunk.upload_id)
+        await self._run_upload_step(transfer.WriteUpload(chunk.upload_id, chunk.layer, chunk.data, chunk.is_last))
+
+    async def complete_upload(self, completion: CompleteUpload) -> ImportedImage:
+        """Import an uploaded image, and report it to the managers. Raises `SwarmError`."""
+        name = self._get_upload_name(completion.upload_id)
+        del self._open_uploads[completion.upload_id]
+        image = await self._run_upload_step(transfer.FinishUpload(completion.upload_id, completion.config))
+        await self._refresh_served_images()
+        return ImportedImage(image.digest, max(shared.shared_at for shared in image.names if shared.name == name))
+
+    def _get_upload_name(self, upload_id: str) -> str:
+        if upload_id not in self._open_uploads:
+            raise SwarmError(ErrorCode.INVALID, "this upload does not accept data: it is a dry run, or it has ended")
+        return self._open_uploads[upload_id]
+
+    async def _run_upload_step(self, request: TransferRequest[R]) -> R:
+        result = await self._call_transfer_process(request)
+        if not isinstance(result, Failure):
+            return result
+        text = f"node {self._node.file.hostname} cannot receive the image: {result.text}"
+        if result.kind is FailureKind.NO_SPACE:
+            hint = "free some disk space on the node; an admin can delete unused images with `swarm image prune`"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+        details = {ENGINE_REFUSED_DETAIL: "1"} if result.kind is FailureKind.ENGINE_REFUSED else None
+        raise SwarmError(ERROR_CODES_BY_KIND.get(result.kind, ErrorCode.UNAVAILABLE), text, details)
 
 
 def _unwrap_transfer_result(result: R | Failure) -> R:

@@ -30,6 +30,7 @@ from swarm.actors.engine_api.engine_api import serve_cluster_api
 from swarm.actors.engine_api.users.endpoint import DockerEndpoint
 from swarm.actors.exec.exec import ExecRelay
 from swarm.actors.identity.renewer import Renewer
+from swarm.actors.images.uploads import UPLOADS_ACTOR_NAME, UploadRelay
 from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.actors.node.host_resources import HostResources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
@@ -152,6 +153,11 @@ def _make_docker_endpoint(dependencies: NodeActorDependencies) -> DockerEndpoint
     return DockerEndpoint(dependencies.node, dependencies.machine.docker, dependencies.front.get_manager_context)
 
 
+def _make_upload_relay(dependencies: NodeActorDependencies) -> UploadRelay:
+    find_transfer_agent = partial(dependencies.node.router.find_local_actor, TRANSFER_AGENT_ACTOR_NAME)
+    return UploadRelay(dependencies.node, dependencies.front.get_manager_context, find_transfer_agent)
+
+
 async def _prepare_tunnel_actor(dependencies: NodeActorDependencies) -> ActorFactory | None:
     node, devices = dependencies.node, dependencies.node.ports.make_tunnel_devices()
     if devices is None:
@@ -236,6 +242,8 @@ NODE_ACTORS = (
     ),
     # This actor has the agent report the node's images.
     NodeActorEntry(TRANSFER_AGENT_ACTOR_NAME, _prepare_transfer_agent, on_wire=True),
+    # A manager without an engine also relays uploads.
+    NodeActorEntry(UPLOADS_ACTOR_NAME, make_simple_opener(_make_upload_relay), on_wire=True),
 )
 
 

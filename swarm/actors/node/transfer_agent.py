@@ -10,6 +10,7 @@ from functools import partial
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeContext
+from swarm.actors.images.messages import CompleteLocalUpload, OpenLocalUpload, WriteLocalUpload
 from swarm.actors.images.node_images import NodeImages
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
@@ -20,6 +21,7 @@ from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages.image_uploads import ImportedImage, OpenUploadOnNode, UploadTicket
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 from swarm.wire.messages.volume_moves import MeasureDirectories
 
@@ -68,6 +70,27 @@ class TransferAgent(Actor):
             sink.close()
         except SwarmError as error:
             sink.fail(error)
+
+    @handles(OpenLocalUpload)
+    def open_upload(self, request: OpenLocalUpload, turn: StreamTurn[UploadTicket]) -> None:
+        """Receive an upload for as long as the stream is open."""
+        turn.sink.on_close(self.job(self._hold_upload, request.opening, turn.sink, name="upload").cancel)
+
+    async def _hold_upload(self, opening: OpenUploadOnNode, sink: Sink[UploadTicket]) -> None:
+        try:
+            await self._images.hold_upload(opening, sink.offer)
+        except SwarmError as error:
+            sink.fail(error)
+
+    @handles(WriteLocalUpload)
+    def write_upload(self, request: WriteLocalUpload, turn: Turn[None]) -> None:
+        """Append a chunk to a layer of an upload."""
+        self.answer_in_job(turn, self._images.write_upload, request.chunk)
+
+    @handles(CompleteLocalUpload)
+    def complete_upload(self, request: CompleteLocalUpload, turn: Turn[ImportedImage]) -> None:
+        """Import an uploaded image into the engine."""
+        self.answer_in_job(turn, self._images.complete_upload, request.completion)
 
 
 def prepare_transfer_agent(

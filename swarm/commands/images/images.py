@@ -10,10 +10,10 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
+from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, exit_with_usage_error
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions
-from swarm.commands.services.image_digests import offer_image
+from swarm.commands.services.image_digests import offer_image, uses_login
 from swarm.model.image import SHORT_DIGEST_LENGTH
 from swarm.ports.clock import sleep_blocking
 from swarm.wire.messages.images import (
@@ -28,7 +28,7 @@ from swarm.wire.messages.images import (
 
 LOADED_IMAGE_PREFIX = "Loaded image: "
 """The prefix that the engine prints before the name of each image it has loaded."""
-POLL_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 0.2
 """Seconds between checks of which nodes have an image."""
 
 
@@ -52,12 +52,22 @@ IMAGE_LISTING = Listing[ImageView](
 
 def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: WaitOptions) -> None:
     """Offer local images to the cluster, and wait until the nodes have them."""
-    offered = {offer_image(context, image, print_note=False).digest: image for image in images}
+    offered = {_share_image(context, image): image for image in images}
     target_nodes = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
     context.show([*offered], offered)
     output.flush_stdout()
     if not wait.detach:
         _wait_for_distribution(context, offered, target_nodes, wait.start_timer())
+
+
+def _share_image(context: Context, name: str) -> str:
+    """Make a local image available to the nodes, and return its digest. From a login, the image is uploaded."""
+    if not uses_login(context):
+        return offer_image(context, name, print_note=False).digest
+    from swarm.commands.images.upload import require_local_image, upload_image  # Slow: loads the Docker client.
+
+    with exit_on_error():
+        return upload_image(context, require_local_image(name))
 
 
 def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str]) -> None:
@@ -77,14 +87,16 @@ def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str]) -> N
 def receive(context: Context, nodes: Sequence[str], wait: WaitOptions) -> None:
     """Load images from standard input into the local engine, then push them."""
     from swarm.executors.base import ExecutorError
-    from swarm.executors.docker.connection.engine import Engine
+    from swarm.executors.docker.connection.engine import Engine, apply_docker_context
 
     if sys.stdin.isatty():
         exit_with_usage_error(
             "expected images on standard input, as in `docker save app | ssh root@m1 swarm image receive`"
         )
     try:
-        loaded = Engine(os.environ).ask(_load_from_stdin, failing_is_final=True)
+        loaded = Engine(apply_docker_context(os.environ) if uses_login(context) else os.environ).ask(
+            _load_from_stdin, failing_is_final=True
+        )
     except ExecutorError as error:
         exit_with_error(str(error))
     lines = [str(message.get("stream", "")).strip() for message in loaded]

@@ -16,17 +16,20 @@ from swarm.model.states import FileKind
 from swarm.plan.images.registry_credentials import (
     DOCKER_HUB,
     REGISTRY_HOST_LABEL,
+    REGISTRY_USER_LABEL,
     RegistryLogin,
     encode_registry_login,
     get_registry_host,
     make_registry_secret_name,
 )
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.images import RenewRegistryLogin
+from swarm.wire.messages.images import CreateRegistryLogin, RenewRegistryLogin
 from swarm.wire.messages.secrets import CreateFile, FileView, ListFiles, RemoveFiles, UpdateFile
 
 REQUEST_TIMEOUT_S = 30.0
-USER_LABEL = "swarm.registry.user"
+COMMAND_TIMEOUT_S = 90.0
+"""Seconds to wait for the leader to run a refresh command and to store its result."""
+USER_LABEL = REGISTRY_USER_LABEL
 DOCKER_HUB_AUTH_URL = "https://index.docker.io/v1/"
 """The registry address that the engine uses for Docker Hub logins."""
 
@@ -41,23 +44,36 @@ def login(context: Context, registry: str, username: str | None, *, password_std
     if not username and not sys.stdin.isatty():
         exit_with_usage_error("--username is missing")
     user = username or input("Username: ")
-    password = "" if command else _read_password(host, stdin=password_stdin)
-    if password:
+    if command:
+        _store_renewable_login(context, host, RegistryLogin(user, "", command))
+    else:
+        password = _read_password(host, stdin=password_stdin)
         _verify_credentials(host, user, password)
-    data, labels = (
-        encode_registry_login(RegistryLogin(user, password, command)),
-        {REGISTRY_HOST_LABEL: host, USER_LABEL: user},
-    )
-    name = make_registry_secret_name(host)
+        _store_login(context, host, RegistryLogin(user, password))
+    output.note(f"all nodes now pull from {host} as user {user}")
+
+
+def _store_renewable_login(context: Context, host: str, login: RegistryLogin) -> None:
+    """Have the leader run the login's command, and store the login if the command prints a password."""
+    try:
+        context.ask_or_raise(CreateRegistryLogin(host, login.username, login.command), COMMAND_TIMEOUT_S)
+    except SwarmError as error:
+        if error.code is not ErrorCode.INVALID or not error.text.startswith("unknown message"):
+            fail(error)
+        # An older leader can only run the command of a login that is already stored.
+        _store_login(context, host, login)
+        context.ask(RenewRegistryLogin(host), timeout_s=COMMAND_TIMEOUT_S)
+
+
+def _store_login(context: Context, host: str, login: RegistryLogin) -> None:
+    name, data = make_registry_secret_name(host), encode_registry_login(login)
+    labels = {REGISTRY_HOST_LABEL: host, USER_LABEL: login.username}
     try:
         context.ask_or_raise(CreateFile(FileKind.SECRET, name, data, labels), REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if error.code is not ErrorCode.EXISTS:
             fail(error)
         context.ask(UpdateFile(FileKind.SECRET, name, data, labels))
-    if command:
-        context.ask(RenewRegistryLogin(host), timeout_s=REQUEST_TIMEOUT_S * 3)
-    output.note(f"all nodes now pull from {host} as user {user}")
 
 
 def _parse_registry_host(registry: str) -> str:

@@ -8,6 +8,7 @@ in the spec, all tasks run the same image, and every revision keeps its own.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from enum import StrEnum
 
 from attrs import evolve
@@ -16,6 +17,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH
 from swarm.model.image import (
+    SHORT_DIGEST_LENGTH,
     add_default_tag,
     find_image_problem,
     format_image_name,
@@ -23,10 +25,13 @@ from swarm.model.image import (
     is_immutable_reference,
 )
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, LookUpImage, OfferImage, OfferProgress, ResolveImage
 
 LOOKUP_TIMEOUT_S = 10.0
+PLANNED_DIGEST = f"sha256:{'0' * 64}"
+"""The digest of a new build in a dry run. A name without a digest would make the service look unchanged."""
 
 
 def add_registry_credentials(spec: ServiceSpec) -> ServiceSpec:
@@ -50,7 +55,7 @@ class ImageFrom(StrEnum):
     """The source from which an image name is resolved."""
 
     AUTO = "auto"
-    """Use the locally built image if there is one, and otherwise the image from the registry."""
+    """Use the locally built image if there is one, and otherwise the image from the cluster or the registry."""
     HERE = "here"
     REGISTRY = "registry"
 
@@ -58,19 +63,68 @@ class ImageFrom(StrEnum):
 def resolve_image(
     context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan_only: bool = False
 ) -> ServiceSpec:
-    """Return the spec with its image pinned to a digest. The digest comes from the locally built image or from the
-    registry.
+    """Return the spec with its image pinned to a digest. The digest comes from the locally built image, from an
+    image that was pushed to the cluster, or from the registry.
 
     `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries`.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
-    if source == ImageFrom.REGISTRY:
+    if source == ImageFrom.REGISTRY or not _has_mutable_image(spec):
         return pin_registry_digest(spec, unresponsive_registries, context)
     pinned = pin_local_image(
         context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
     )
-    return pinned or pin_registry_digest(spec, unresponsive_registries, context)
+    if pinned is not None:
+        return pinned
+    image = get_container(spec).image
+    if get_registry_host(image):
+        # The cluster may hold an earlier build of this name. It must not stand in for an unreachable registry.
+        return pin_registry_digest(spec, unresponsive_registries, context)
+    if _is_named_after_stack(image, spec.name):
+        # On Docker Hub, such a name would belong to a stranger.
+        return pin_cluster_image(context, spec) or pin_registry_digest(spec, unresponsive_registries, context)
+    notes: list[str] = []
+    pinned = pin_registry_digest(spec, unresponsive_registries, context, on_note=notes.append)
+    if pinned is spec and (cluster_image := pin_cluster_image(context, spec)) is not None:
+        return cluster_image
+    for note in notes:
+        output.note(note)
+    return pinned
+
+
+def _has_mutable_image(spec: ServiceSpec) -> bool:
+    """Return True if the spec runs a container from a valid image name without a digest."""
+    runtime = spec.task.runtime
+    return (
+        isinstance(runtime, ContainerSpec)
+        and not is_immutable_reference(runtime.image)
+        and not find_image_problem(runtime.image)
+    )
+
+
+def _is_named_after_stack(image: str, service: str) -> bool:
+    """Return True for an image such as `shop-web` or `shop/web` in a service such as `shop_web`."""
+    stack, separator, _ = service.lower().partition("_")
+    return bool(separator) and image.startswith((f"{stack}-", f"{stack}_", f"{stack}/"))
+
+
+def uses_login(context: Context) -> bool:
+    """Return True if the command talks to a remote cluster, so that local images have to be uploaded."""
+    return context.socket.startswith(CONTEXT_SCHEME)
+
+
+def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None:
+    """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
+    image = get_container(spec).image
+    try:
+        digest = context.ask_or_raise(LookUpImage(image, spec.name), LOOKUP_TIMEOUT_S)
+    except SwarmError:
+        return None  # An older leader does not know the request. Any lasting error also fails the write that follows.
+    if not digest:
+        return None
+    output.note(f"note: using the image {image} that was last pushed to the cluster ({digest[:SHORT_DIGEST_LENGTH]})")
+    return _pin_digest(spec, digest)
 
 
 def pin_local_image(
@@ -81,40 +135,81 @@ def pin_local_image(
     plan_only: bool = False,
     is_local_image: bool = False,
 ) -> ServiceSpec | None:
-    """Offer a locally built image to the other nodes, and return the spec pinned to the image's digest. Return None if
-    the image was not built locally.
+    """Make a locally built image available to the nodes, and return the spec pinned to the image's digest. Return None
+    if the image was not built locally.
 
     A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
-    With `is_local_image`, the user asserts that the image is local. With `plan_only`, nothing is offered, so a new
-    build has no digest.
+    With `is_local_image`, the user asserts that the image is local. With `plan_only`, nothing is offered or uploaded,
+    and a new build is pinned to `PLANNED_DIGEST`.
     """
-    runtime = spec.task.runtime
-    if (
-        not isinstance(runtime, ContainerSpec)
-        or is_immutable_reference(runtime.image)
-        or find_image_problem(runtime.image)
-    ):
+    if not _has_mutable_image(spec):
         return None
+    if uses_login(context):
+        return _pin_uploaded_image(context, spec, unresponsive_registries, plan_only, is_local_image)
+    image = get_container(spec).image
     try:
-        origin = context.ask_or_raise(GetImageOrigin(runtime.image), LOOKUP_TIMEOUT_S)
+        origin = context.ask_or_raise(GetImageOrigin(image), LOOKUP_TIMEOUT_S)
     except SwarmError as error:
         if is_local_image:
             fail(error)
         return None  # This host has no engine, or the engine does not have the image.
-    if not is_local_image and (
-        origin.is_built is False
-        or (origin.is_built is None and _is_registry_image(spec, origin, unresponsive_registries))
-    ):
+    if not is_local_image and not _is_local_build(spec, origin, unresponsive_registries):
         return None
-    digest = origin.offered or ("" if plan_only else offer_image(context, runtime.image).digest)
-    return replace_image(spec, add_default_tag(runtime.image) + (f"@{digest}" if digest else ""))
+    if origin.offered or plan_only:
+        return _pin_digest(spec, origin.offered) if origin.offered else pin_planned_digest(spec)
+    return _pin_digest(spec, offer_image(context, image).digest)
+
+
+def _pin_uploaded_image(
+    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], plan_only: bool, is_local_image: bool
+) -> ServiceSpec | None:
+    """Implement `pin_local_image` for a login, by uploading the image from this machine's engine."""
+    # Imported here because loading the Docker client is slow, and most commands do not need it.
+    from swarm.commands.images import archive, upload
+    from swarm.executors.base import ExecutorError
+
+    name = get_container(spec).image
+    try:
+        image = upload.require_local_image(name) if is_local_image else archive.find_local_image(name)
+    except ExecutorError:
+        return None  # This machine has no engine.
+    if image is None or not (is_local_image or _is_local_build(spec, image.origin, unresponsive_registries)):
+        return None
+    try:
+        digest = upload.check_upload(context, name, image) if plan_only else upload.upload_image(context, image)
+    except SwarmError as error:
+        # The name is not the user's, or the cluster accepts no uploads. The nodes may well have an image of that name,
+        # but if the name says that it is this stack's build, running another image would be a surprise.
+        is_optional = not is_local_image and not _is_named_after_stack(name, spec.name)
+        if not is_optional or error.code not in (ErrorCode.DENIED, ErrorCode.NOT_FOUND):
+            fail(error)
+        output.note(f"warning: this machine's image {name} is not used: {error.text}")
+        return None
+    return _pin_digest(spec, digest) if digest else pin_planned_digest(spec)
+
+
+def pin_planned_digest(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec pinned to the placeholder for a build that the cluster does not have yet, and explain it."""
+    short = PLANNED_DIGEST[:SHORT_DIGEST_LENGTH]
+    output.note(f"note: {short} stands for the new build of {get_container(spec).image}, whose digest is not known yet")
+    return _pin_digest(spec, PLANNED_DIGEST)
+
+
+def _pin_digest(spec: ServiceSpec, digest: str) -> ServiceSpec:
+    return replace_image(spec, f"{add_default_tag(get_container(spec).image)}@{digest}")
+
+
+def _is_local_build(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
+    if origin.is_built is None:
+        return not _is_registry_image(spec, origin, unresponsive_registries)
+    return origin.is_built
 
 
 def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
     """Return True if a local image of unknown origin is the same as the image in the registry. Exit with an error if
     the registry has a different image with that name.
     """
-    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, print_note=False))
+    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, on_note=lambda _: None))
     digest = runtime.image.partition("@")[2]
     if digest and digest not in origin.digests:
         exit_with_error(
@@ -153,7 +248,11 @@ def offer_image(context: Context, image: str, *, print_note: bool = True) -> Off
 
 
 def pin_registry_digest(
-    spec: ServiceSpec, unresponsive_registries: set[str], context: Context | None = None, *, print_note: bool = True
+    spec: ServiceSpec,
+    unresponsive_registries: set[str],
+    context: Context | None = None,
+    *,
+    on_note: Callable[[str], None] = output.note,
 ) -> ServiceSpec:
     """Return the spec pinned to its image's digest, which is resolved through the local Docker Engine. Return the spec
     unchanged if the digest cannot be resolved.
@@ -162,15 +261,11 @@ def pin_registry_digest(
     cluster's credentials.
 
     `unresponsive_registries` collects the registries (see `get_registry_host`) that did not respond during this
-    command, so that the command never waits for the same registry twice.
+    command, so that the command never waits for the same registry twice. `on_note` receives the reason if there is no digest.
     """
-    runtime = spec.task.runtime
-    if (
-        not isinstance(runtime, ContainerSpec)
-        or is_immutable_reference(runtime.image)
-        or find_image_problem(runtime.image)
-    ):
+    if not _has_mutable_image(spec):
         return spec
+    runtime = get_container(spec)
     from swarm.executors.base import ExecutorError
 
     # Imported here because loading the Docker client is slow, and most commands do not need it.
@@ -178,8 +273,7 @@ def pin_registry_digest(
 
     registry = get_registry_host(runtime.image)
     if registry in unresponsive_registries:
-        if print_note:
-            _note_unresolved_image(runtime.image, "the registry did not respond earlier")
+        on_note(_describe_unresolved_image(runtime.image, "the registry did not respond earlier"))
         return spec
     login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
     try:
@@ -189,8 +283,7 @@ def pin_registry_digest(
             unresponsive_registries.add(registry)
         elif context is not None and (digest := _resolve_with_cluster_login(context, runtime.image)):
             return replace_image(spec, f"{add_default_tag(runtime.image)}@{digest}")
-        if print_note:
-            _note_unresolved_image(runtime.image, str(error))
+        on_note(_describe_unresolved_image(runtime.image, str(error)))
         return spec
     return replace_image(spec, image)
 
@@ -203,7 +296,5 @@ def _resolve_with_cluster_login(context: Context, image: str) -> str:
         return ""
 
 
-def _note_unresolved_image(image: str, reason: str) -> None:
-    output.note(
-        f"note: no registry resolved {image} to a digest ({reason}); each node uses its local image or pulls the image itself"
-    )
+def _describe_unresolved_image(image: str, reason: str) -> str:
+    return f"note: no registry resolved {image} to a digest ({reason}); each node uses its local image or pulls the image itself"

@@ -295,7 +295,9 @@ def _apply_container_flags(container: ContainerSpec, flags: Flags) -> ContainerS
         devices=apply_list_flags(flags, "device", container.devices, parse.parse_device, parse.get_device_target),
         sysctls=apply_mapping_flags(flags, "sysctl", container.sysctls),
         ulimits=apply_named_text_flags(flags, "ulimit", container.ulimits, "="),
-        registry_auth=flags.get("registry_auth", container.registry_auth),
+        registry_auth=flags.get(
+            "registry_auth", "" if flags.get("with_registry_auth") is False else container.registry_auth
+        ),
         oom_score_adj=flags.get("oom_score_adj", container.oom_score_adj),
         isolation=evolve(container.isolation, **{name: flags[name] for name in ISOLATION_KEYS if name in flags}),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 
 from attrs import evolve
@@ -12,9 +12,18 @@ from attrs import evolve
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.compose.stack import Stack
-from swarm.commands.services.image_digests import add_registry_credentials, get_container, replace_image, resolve_image
+from swarm.commands.services.image_digests import (
+    ImageFrom,
+    add_registry_credentials,
+    get_container,
+    pin_cluster_image,
+    pin_planned_digest,
+    replace_image,
+    resolve_image,
+    uses_login,
+)
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
-from swarm.model.image import add_default_tag, format_image_name
+from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.runtime.errors import SwarmError
@@ -22,6 +31,8 @@ from swarm.wire.messages.control import UpdateService
 
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
+STDERR_FD = 2
+"""The destination of the builder's output. Standard output is reserved for the result, which may be JSON."""
 LOGIN_CHECK_TIMEOUT_S = 20.0
 """Seconds to wait for a manager to compare registry credentials with the stored credentials. The timeout is long enough
 for a leader election.
@@ -49,43 +60,72 @@ def pin_images(
 ) -> Stack:
     """Return the stack with its images uploaded and pinned, and with registry credentials added if `with_auth` is set.
 
-    `services` are the services that the cluster stores now. `build` says that `build_images` has run, or would have
-    run without `plan`. With `plan`, nothing is uploaded.
+    `services` are the services that the cluster stores now. With `build`, the caller must have run `build_images` if
+    `should_build` says so. With `plan`, nothing is uploaded.
     """
-    stack = evolve(stack, services=tuple(_resolve_images(context, stack, services, resolve, with_auth, plan)))
+    if with_auth:
+        stack = evolve(stack, services=tuple(map(add_registry_credentials, stack.services)))
+    stack = evolve(stack, services=tuple(_resolve_images(context, stack, services, resolve, build, plan)))
     if with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))
     return stack
 
 
-def _resolve_images(
-    context: Context,
-    stack: Stack,
-    services: Sequence[Service],
-    resolve: ResolveImagePolicy,
-    with_auth: bool,
-    plan: bool,
-) -> Iterator[ServiceSpec]:
-    """Yield the stack's service specs, with registry credentials and current image digests added. The registry is
-    queried once per image.
+def should_build(context: Context, *, plan: bool) -> bool:
+    """Return whether `--build` runs the builds.
+
+    A dry run from a login builds, because only the result shows what would change and whether a node can run it. A dry
+    run on a node does not, because a build moves a tag that the node's tasks may use.
     """
+    return not plan or uses_login(context)
+
+
+def _resolve_images(
+    context: Context, stack: Stack, services: Sequence[Service], resolve: ResolveImagePolicy, build: bool, plan: bool
+) -> Iterator[ServiceSpec]:
+    """Yield the stack's service specs, with current image digests added. Each image is resolved once."""
     stored = {service.spec.name: service.spec.task.runtime for service in services}
+    # A service without a `build` section may use the image that another service builds.
+    built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
     resolved: dict[str, str] = {}
     silent: set[str] = set()
-    for described in stack.services:
-        spec = add_registry_credentials(described) if with_auth else described
-        image, before = get_container(spec).image, stored.get(spec.name)
-        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
-        if resolve is ResolveImagePolicy.ALWAYS or (resolve is ResolveImagePolicy.CHANGED and is_new):
+    for spec in stack.services:
+        image, before = add_default_tag(get_container(spec).image), stored.get(spec.name)
+        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != image
+        # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
+        is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
+        if is_fresh or resolve is ResolveImagePolicy.ALWAYS or (resolve is ResolveImagePolicy.CHANGED and is_new):
             if image not in resolved:
-                resolved[image] = get_container(resolve_image(context, spec, silent, plan_only=plan)).image
-                if not plan and described.name in stack.built and "@" not in resolved[image]:
-                    hint = f"run `docker compose -p {stack.name} build`, or add --build"
-                    exit_with_error(
-                        f"image {resolved[image]} is not on this machine, and no registry has it", hint=hint
-                    )
+                if is_fresh:
+                    pinned = _pin_fresh_build(context, spec, plan)
+                else:
+                    pinned = resolve_image(context, spec, silent, plan_only=plan)
+                    pinned = _require_earlier_build(context, stack, pinned) if image in built else pinned
+                resolved[image] = get_container(pinned).image
             spec = replace_image(spec, resolved[image])
         yield spec
+
+
+def _pin_fresh_build(context: Context, spec: ServiceSpec, plan: bool) -> ServiceSpec:
+    """Return the spec pinned to the image that `--build` has produced. No registry is asked."""
+    if not should_build(context, plan=plan):
+        output.note(f"note: --plan does not build on a node, so it assumes that {get_container(spec).image} changes")
+        return pin_planned_digest(spec)
+    return resolve_image(context, spec, set(), ImageFrom.HERE, plan_only=plan)
+
+
+def _require_earlier_build(context: Context, stack: Stack, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec of a service that has a `build` section, pinned to a digest. Exit with an error if its image
+    exists nowhere.
+    """
+    image = get_container(spec).image
+    pinned = spec if "@" in image else pin_cluster_image(context, spec)
+    if pinned is None:
+        exit_with_error(
+            f"image {image} is not on this machine, and no registry has it, nor does the cluster",
+            hint=f"run `docker compose -p {stack.name} build`, or add --build",
+        )
+    return pinned
 
 
 def _omit_unchanged_logins(context: Context, stack: Stack, services: Sequence[Service]) -> Iterator[ServiceSpec]:
@@ -117,8 +157,11 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
         return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
-def build_images(stack: str, files: Sequence[str]) -> None:
-    """Build the stack's images under the names that the stack expects. Exit with an error if that fails."""
+def build_images(stack: str, files: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+    """Build the stack's images under the names that the stack expects. Exit with an error if that fails.
+
+    `environment` holds the variables that the files were read with, if they differ from this process's.
+    """
     if "standard input" in files:
         exit_with_error("--build needs a file: standard input has already been read")
     command = [
@@ -129,7 +172,7 @@ def build_images(stack: str, files: Sequence[str]) -> None:
         "build",
     ]
     output.note(f"$ {' '.join(command)}")
-    done = subprocess.run(command, check=False)
+    done = subprocess.run(command, check=False, env=environment, stdout=STDERR_FD)
     if done.returncode:
         exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
 

@@ -24,7 +24,7 @@ from swarm.commands.services.service_list import SERVICE_LISTING
 from swarm.commands.services.services import update_service_spec
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks.images import ResolveImagePolicy as ResolveImagePolicy
-from swarm.commands.stacks.images import build_images, pin_images
+from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.plan import (
     ChangeService,
     ClusterInventory,
@@ -112,7 +112,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     """Deploy a stack from Compose files: show the planned changes, apply them, and wait for all services to converge."""
     sources = load_compose_files(files)
     stack = _load_stack(name, sources)
-    if options.build and not options.plan:
+    if options.build and should_build(context, plan=options.plan):
         build_images(name, [file.name for file in sources])
     inventory = _fetch_inventory(context)
     if stack.copies or stack.volumes or list_stack_volumes(stack):

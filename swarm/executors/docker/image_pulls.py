@@ -13,7 +13,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,7 @@ import trio
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.capabilities import ClusterImages, ClusterRegistryCredentials, SharedImage
+from swarm.executors.capabilities import ClusterImages, SharedImage
 from swarm.executors.docker.connection.engine import Engine, apply_docker_context
 from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
@@ -37,6 +37,10 @@ CONCURRENT_PULLS_MAX = 3
 REGISTRY_TIMEOUT_S = 10
 """Seconds to wait for a registry to resolve an image before treating it as unreachable."""
 LOST_IMAGE_HINT = "if the image was built on a node, no node has it anymore: rebuild it and update the service"
+SERVICE_LOGIN_HINT = (
+    "the registry refused the service's own credentials; renew them with --with-registry-auth, or remove them with "
+    "`swarm svc update --no-with-registry-auth`"
+)
 LOGIN_HINT = (
     "if the registry requires credentials, run `swarm registry login` to make the credentials available to all nodes"
 )
@@ -92,9 +96,7 @@ class ImagePuller:
                 pending_pull.brought = await self.cluster.bring(image)
             # A 404 on container creation can also refer to a network or a plugin, so the image may already exist.
             if pending_pull.brought is None and not await is_local_tag(self._engine, image):
-                login = await self.cluster.login(image) if self.cluster is not None and auth is None else None
-                pulling = partial(self._pull_from_registry, image, auth, login)
-                await threads.run_sync(pulling, limiter=self._limiter, abandon_on_cancel=True)
+                await self._pull_from_registry(image, auth)
             pending_pull.error = None
             self.pulled += 1
         except ExecutorError as error:
@@ -104,45 +106,62 @@ class ImagePuller:
             del self._in_progress[pull_key]
             pending_pull.done.set()
 
-    def _pull_from_registry(
-        self, image: str, auth: EngineAuthConfig | None, cluster_credentials: ClusterRegistryCredentials | None
-    ) -> None:
-        """Pull an image with the first available credentials: the service's (`auth`), the cluster's, or this node's own."""
-        from docker.utils import parse_repository_tag
+    async def _pull_from_registry(self, image: str, auth: EngineAuthConfig | None) -> None:
+        """Pull an image with the service's credentials (`auth`), the cluster's, or this node's own, in that order.
 
-        repository, tag = parse_repository_tag(image)
-        why_no_login = ""
-        if cluster_credentials is not None:
-            login: EngineAuthConfig = {
-                "username": cluster_credentials.username,
-                "password": cluster_credentials.password,
-            }
-        elif auth is not None:
-            login = auth
-        else:
-            login, why_no_login = _load_node_credentials(image)
+        If the registry refuses one set of credentials, the next is tried, so that an expired login never hides a valid
+        one. The error names each login that was refused.
+        """
+        hints: list[str] = []
+        error = ""
+        if auth is not None:
+            if not (error := await self._try_pull(image, auth)):
+                return
+            if not is_auth_error(error):
+                raise _make_pull_error(image, error, hints)
+            hints.append(SERVICE_LOGIN_HINT)
+        cluster = None if self.cluster is None else await self.cluster.login(image)
+        if cluster is not None:
+            if not (error := await self._try_pull(image, {"username": cluster.username, "password": cluster.password})):
+                return
+            if not is_auth_error(error):
+                raise _make_pull_error(image, error, hints)
+            hints.append(
+                f"the cluster's registry credentials for user {cluster.username} are {cluster.age}; renew them with "
+                "`swarm registry login`"
+            )
+        own, why_no_login = await threads.run_sync(partial(_load_node_credentials, image), abandon_on_cancel=True)
+        if own or not hints:
+            if not (error := await self._try_pull(image, own)):
+                return
+            if why_no_login or (is_auth_error(error) and not own):
+                hints.append(why_no_login or LOGIN_HINT)
+            elif is_auth_error(error):
+                hints.append("the registry refused the credentials of this node's `docker login`")
+        raise _make_pull_error(image, error, hints)
+
+    async def _try_pull(self, image: str, login: EngineAuthConfig) -> str:
+        """Pull an image with one set of credentials. Return the registry's error, or an empty string on success."""
 
         def pull(api: APIClient) -> str:
+            from docker.utils import parse_repository_tag
+
+            repository, tag = parse_repository_tag(image)
             return find_pull_error(api.pull(repository, tag or "latest", stream=True, decode=True, auth_config=login))
 
         try:
-            error = self._engine.ask(pull, failing_is_final=True)
+            asking = partial(self._engine.ask, pull, failing_is_final=True)
+            return await threads.run_sync(asking, limiter=self._limiter, abandon_on_cancel=True)
         except TemporaryError:
             raise
         except ExecutorError as refused:
-            error = str(refused)
-        if error:
-            hint = why_no_login or (LOGIN_HINT if is_auth_error(error) and not login else "")
-            if "@" in image and not get_registry_host(image):
-                hint = f"{LOST_IMAGE_HINT}; {hint}" if hint else LOST_IMAGE_HINT
-            if cluster_credentials is not None and is_auth_error(error):
-                hint = (
-                    f"the cluster's registry credentials for user {cluster_credentials.username} are {cluster_credentials.age}; "
-                    "renew them with `swarm registry login`"
-                )
-            raise ExecutorError(
-                f"image {image} is not on this node and cannot be pulled: {error}" + (f"; {hint}" if hint else "")
-            )
+            return str(refused)
+
+
+def _make_pull_error(image: str, error: str, hints: Sequence[str]) -> ExecutorError:
+    may_be_local = "@" in image and not get_registry_host(image)
+    parts = [f"image {image} is not on this node and cannot be pulled: {error}", *[LOST_IMAGE_HINT] * may_be_local]
+    return ExecutorError("; ".join([*parts, *hints]))
 
 
 def _load_node_credentials(image: str) -> tuple[EngineAuthConfig, str]:

@@ -20,6 +20,7 @@ from swarm.model.specs.nodes import (
     NodeDescription,
     NodeSpec,
     RaftSettings,
+    SharedName,
     StandaloneContainer,
     TunnelKey,
 )
@@ -123,6 +124,7 @@ __all__ = [
     "ScaleMetric",
     "ServiceMode",
     "ServiceSpec",
+    "SharedName",
     "StandaloneContainer",
     "StartCondition",
     "TaskSpec",

@@ -25,6 +25,17 @@ class TunnelKey:
 
 
 @frozen(weakref_slot=False)
+class SharedName:
+    """A name under which an image was made available to the cluster."""
+
+    name: str
+    shared_at: float = 0.0
+    """The time at which the image was last shared under this name, in seconds since the epoch; 0 if unknown."""
+    is_uploaded: bool = False
+    """Whether the image was uploaded over a login. Engines never tag an image with such a name."""
+
+
+@frozen(weakref_slot=False)
 class HostedImage:
     """An image that is not in a registry, and that other nodes can fetch from this node."""
 
@@ -34,6 +45,16 @@ class HostedImage:
     """The image's name as the user typed it, with a tag."""
     size_bytes: int
     """The total size of the image's compressed layers."""
+    platform: Platform = Platform()
+    """The platform that the image was built for. Empty if it is unknown, or if the image has several platforms."""
+    names: tuple[SharedName, ...] = ()
+    """The names under which the image was shared. Older nodes report only `name`."""
+
+    @property
+    def all_names(self) -> tuple[SharedName, ...]:
+        """The image's names, always including `name`."""
+        is_listed = any(shared.name == self.name for shared in self.names)
+        return self.names if is_listed else (SharedName(self.name), *self.names)
 
 
 @frozen(weakref_slot=False)

@@ -28,6 +28,7 @@ from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
+from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
@@ -46,7 +47,7 @@ class StoreTables:
 
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
-        "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "networks",
+        "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "images", "networks",
         "published", "shared", "stacks", "volumes",
     )  # fmt: skip
 
@@ -68,6 +69,7 @@ class StoreTables:
         self._lineages: dict[ServiceId, ServiceIndex] = {}
         self._names: dict[str, ServiceId] = {}
         self._hostnames: Counter[str] = Counter()
+        self.images = ImagePlatformTable()
         self._holders: dict[NodeId, NodeTaskTotals] = {}
         self._pending: dict[TaskId, None] = {}
         self._node_ids = PrefixIndex()
@@ -229,6 +231,7 @@ class StoreTables:
     def _put_node(self, before: Node | None, after: Node | None) -> None:
         self._update_hostname_counts(before, after)
         self.audit.put_node(before, after)
+        self.images.put_node(before, after)
         if after is not None:
             self._nodes[after.id] = after
             if before is None:

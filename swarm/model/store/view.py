@@ -18,6 +18,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.failure_table import FailureTable
+from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
@@ -56,6 +57,11 @@ class StoreView(Protocol):
     @property
     def files(self) -> FileTable:
         """The table of secrets and configs, and of the revisions that use them."""
+        ...
+
+    @property
+    def images(self) -> ImagePlatformTable:
+        """The platforms of the images that nodes serve to each other."""
         ...
 
     @property

@@ -11,14 +11,15 @@ store already shows a reason.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from swarm.model.image import get_registry_host, to_familiar_name
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs import ContainerSpec, ServiceSpec, SharedName
 from swarm.model.store.view import StoreView
+from swarm.model.users import User
 from swarm.plan.images.needs import extract_digest
-from swarm.plan.ownership import is_stack_covered
+from swarm.plan.ownership import is_stack_covered, list_owned_stacks
 
 STACK_NAME_SEPARATORS = ("-", "_", "/")
 """The characters that can follow the name of a stack in the name of one of its images."""
@@ -38,7 +39,11 @@ def find_image_refusal(view: StoreView, spec: ServiceSpec, stacks: Collection[st
         return find_local_image_refusal(view, stacks, runtime.image, [name]) or find_local_image_refusal(
             view, stacks, runtime.image, list_offered_image_names(view, digest)
         )
-    if not digest and any(to_familiar_name(image.name) == name for image in images):
+    if not digest and any(
+        to_familiar_name(shared.name) == name and not shared.is_uploaded
+        for image in images
+        for shared in image.all_names
+    ):
         return find_local_image_refusal(view, stacks, runtime.image, [name])
     return ""
 
@@ -47,7 +52,7 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     """Return the reason why a deployer of `stacks` may not run a local image, or an empty string if running it is allowed.
 
     `names` lists the image's names, and `image` is the reference in the spec. One permitted name is enough, because
-    only an admin can give an image another name.
+    only an admin, or a user who uploads the image's content, can give an image another name.
     """
     own_stacks = [stack.casefold() for stack in stacks]
     all_stacks = {*list_stacks(view), *own_stacks}
@@ -57,6 +62,18 @@ def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: st
     reason = f"belongs to the stack {min(owners)}" if owners else "has no name to identify its stack"
     example = f"{own_stacks[0]}-app" if own_stacks else "app"
     return f"image {image} is a local image that {reason}; use an image from a registry, or one named like {example}"
+
+
+def make_image_name_test(view: StoreView, deployer: User) -> Callable[[str], bool]:
+    """Return a function that tells whether an image name belongs to one of the deployer's stacks."""
+    own_stacks = list_owned_stacks(view, deployer)
+    all_stacks = {*list_stacks(view), *own_stacks}
+
+    def is_own_name(name: str) -> bool:
+        owner = find_owner_stack(name, all_stacks)
+        return bool(owner) and is_stack_covered(view, own_stacks, owner)
+
+    return is_own_name
 
 
 def find_owner_stack(name: str, stacks: Collection[str]) -> str:
@@ -86,13 +103,19 @@ def list_stacks(view: StoreView) -> set[str]:
     return stacks - {""}
 
 
+def list_shared_names(view: StoreView, digest: str) -> list[SharedName]:
+    """Return the names that nodes report for the image with this digest, without duplicates."""
+    images = [image for node in view.nodes() for image in node.description.images if image.digest == digest]
+    return [*dict.fromkeys(shared for image in images for shared in image.all_names)]
+
+
 def list_offered_image_names(view: StoreView, digest: str) -> list[str]:
     """Return the tagged names under which nodes have made the image with this digest available to the cluster.
 
-    A node reports only the first name of an image. Additional names are taken from revisions that admins created using
-    those names.
+    A node reports the first name of an image, and the names under which it was uploaded. Additional names are taken
+    from revisions that admins created using those names.
     """
-    names = [image.name for node in view.nodes() for image in node.description.images if image.digest == digest]
+    names = [shared.name for shared in list_shared_names(view, digest)]
     if names:
         names += [
             image
@@ -116,11 +139,18 @@ def find_substitute_image_name(view: StoreView, image: str) -> str:
 def may_assign_image_name(view: StoreView, image: str) -> bool:
     """Return True if a node that fetches `NAME@DIGEST` from another node may tag the image as NAME.
 
-    The digest must have been offered to the cluster under that name. In addition, a deployer's revision must not retag
+    The digest must have been offered to the cluster under that name from a node's own engine. An upload does not count,
+    because a deployer could otherwise replace the public image whose name matches their stack. In addition,
+    a deployer's revision must not retag
     a name that a service in another stack uses without a digest.
     """
     name, digest = _normalize_image_name(image), extract_digest(image)
     if name not in list_offered_image_names(view, digest):
+        return False
+    shared_names = list_shared_names(view, digest)
+    offered = {_normalize_image_name(shared.name) for shared in shared_names if not shared.is_uploaded}
+    uploaded = {_normalize_image_name(shared.name) for shared in shared_names if shared.is_uploaded}
+    if name in uploaded or not offered:
         return False
     repository = name.rpartition(":")[0]  # the substring test avoids parsing the image of most revisions
     uses = [

@@ -17,7 +17,7 @@ def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
     """Return True if the node of `task` can be asked to pull the image of `spec`."""
     return (
         isinstance(spec.task.runtime, ContainerSpec)
-        and is_node_able_to_prefetch(view, task, build_requirements(spec, view.networks))
+        and is_node_able_to_prefetch(view, task, build_requirements(spec, view.networks, view.images))
         and do_managers_support_version(view, PREFETCH_VERSION)
     )
 

@@ -20,6 +20,8 @@ from swarm.model.store.view import StoreView
 REGISTRY_SECRET_PREFIX = "registry."
 REGISTRY_HOST_LABEL = "swarm.registry"
 """The secret label that holds the registry's HOST[:PORT]."""
+REGISTRY_USER_LABEL = "swarm.registry.user"
+"""The secret label that holds the username."""
 DOCKER_HUB = "docker.io"
 _HUB_NAMES = frozenset({"", DOCKER_HUB, "index.docker.io", "registry-1.docker.io"})
 CREDENTIALS_RENEW_AGE_S = 4 * 3600.0

@@ -49,7 +49,7 @@ def match_images(images: list[ClusterImage], text: str) -> Iterator[ClusterImage
     prefix = text.removeprefix("sha256:")
     for entry in images:
         digest = entry.image.digest.removeprefix("sha256:")
-        if entry.image.name == add_default_tag(text) or (
+        if any(shared.name == add_default_tag(text) for shared in entry.image.all_names) or (
             len(prefix) >= DIGEST_PREFIX_LENGTH_MIN and digest.startswith(prefix)
         ):
             yield entry

@@ -30,6 +30,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
+from swarm.plan.images.platforms import check_image_platform
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
@@ -78,6 +79,7 @@ def check_spec(
     if errors:
         raise SwarmError(ErrorCode.INVALID, "; ".join(errors))
     check_dependency_cycle(view, spec)
+    check_image_platform(view, spec, old_spec)
     warnings = (
         *_warn_about_missing_capabilities(view, spec),
         *_warn_about_ignored_preferences(spec),
@@ -116,7 +118,7 @@ def _suggest_failover_protection(volume: str) -> str:
 
 def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning if a start-first update could never start, because old tasks hold the ports on every eligible node."""
-    need, update = build_requirements(spec, view.networks), spec.update
+    need, update = build_requirements(spec, view.networks, view.images), spec.update
     if update is None or update.order is not UpdateOrder.START_FIRST or not list_host_ports(spec):
         return
     free = sum(find_static_failure(need, node) is None for node in view.nodes())

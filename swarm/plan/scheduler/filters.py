@@ -330,7 +330,10 @@ def describe_filter_failure(
         case Filter.PLATFORM:
             required = format_platforms(need)
             actual = node.description.platform
-            return f"needs platform {required}, but is {actual.os or 'unknown'}/{actual.architecture or 'unknown'}"
+            reason = " for its image" if need.is_image_platform else ""
+            return (
+                f"needs platform {required}{reason}, but is {actual.os or 'unknown'}/{actual.architecture or 'unknown'}"
+            )
         case Filter.RUNTIME:
             return f"has no {need.runtime} executor (has {', '.join(node.description.executors) or 'none'})"
         case Filter.PLUGINS:

@@ -361,12 +361,12 @@ class SchedulerMemory:
 
     def get_requirements(self, spec: ServiceSpec, view: StoreView) -> NodeRequirements:
         """Return the spec's node requirements. Specs with equal requirements share one cached object."""
-        shape = compute_requirements_key(spec, view.networks)
+        shape = compute_requirements_key(spec, view.networks, view.images)
         need = self.needs.get(shape)
         if need is None:
             if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
                 self.needs.clear()
-            need = self.needs[shape] = build_requirements(spec, view.networks)
+            need = self.needs[shape] = build_requirements(spec, view.networks, view.images)
         return need
 
     def get_shared_pool(self, requirements: NodeRequirements) -> NodePool:

@@ -39,8 +39,10 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import MountType
+from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.versions import compute_spec_version
+from swarm.plan.images.platforms import find_required_platforms
 from swarm.plan.volumes.placement import VolumeAffinity
 
 RequirementsShape: TypeAlias = Hashable
@@ -86,6 +88,8 @@ class NodeRequirements:
     """The host privileges that the tasks request."""
     devices: tuple[str, ...] = ()
     """The device paths that the node must have."""
+    is_image_platform: bool = False
+    """Whether `platforms` comes from the image rather than from the service's placement."""
     stay: VolumeAffinity | None = None
     """The task's node affinity, if its volumes tie it to specific nodes."""
 
@@ -104,7 +108,9 @@ class PlacementDemand:
         return self.need.reserves or bool(self.ports) or self.max_replicas > 0
 
 
-def compute_requirements_key(spec: ServiceSpec, networks: NetworkTable) -> RequirementsShape:
+def compute_requirements_key(
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+) -> RequirementsShape:
     """Return the cache key for a service's `NodeRequirements`. Specs with equal keys have the same requirements."""
     # This runs for every group, so the most common runtime, a plain process, skips the extra calls.
     task = spec.task
@@ -128,10 +134,13 @@ def compute_requirements_key(spec: ServiceSpec, networks: NetworkTable) -> Requi
         None
         if is_process
         else (find_refusable_privileges(spec), list_required_devices(spec), count_reserved_gpus(spec)),
+        () if is_process else find_required_platforms(task, images),
     )
 
 
-def build_requirements(spec: ServiceSpec, networks: NetworkTable) -> NodeRequirements:
+def build_requirements(
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+) -> NodeRequirements:
     """Build the node requirements that the service may share with other services."""
     task = spec.task
     reserved, placement = task.resources.reservations, task.placement
@@ -144,10 +153,12 @@ def build_requirements(spec: ServiceSpec, networks: NetworkTable) -> NodeRequire
     requests = generic.merge_resource_requests(reserved.generic)
     if count_reserved_gpus(spec) and not any(request.kind == GPU_RESOURCE_KIND for request in requests):
         requests += (GenericResource(GPU_RESOURCE_KIND, count_reserved_gpus(spec)),)
+    image_platforms = find_required_platforms(task, images)
     return NodeRequirements(
         matcher=compiled,
         unreadable=unreadable,
-        platforms=placement.platforms,
+        platforms=placement.platforms or image_platforms,
+        is_image_platform=bool(image_platforms),
         preferences=tuple(filter(_is_label_descriptor, placement.preferences))[:SPREAD_PREFERENCES_MAX],
         runtime=task.runtime_kind,
         nano_cpus=reserved.nano_cpus,
@@ -170,9 +181,13 @@ def _compute_min_version(spec: ServiceSpec, networks: NetworkTable) -> int:
     return max(version, networks.compute_required_version(spec.task)) if spec.task.networks else version
 
 
-def build_placement_demand(spec: ServiceSpec, networks: NetworkTable) -> PlacementDemand:
+def build_placement_demand(
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+) -> PlacementDemand:
     """Build the service's full placement requirements, without using the cache of `NodeRequirements`."""
-    return PlacementDemand(build_requirements(spec, networks), list_host_ports(spec), spec.task.placement.max_replicas)
+    return PlacementDemand(
+        build_requirements(spec, networks, images), list_host_ports(spec), spec.task.placement.max_replicas
+    )
 
 
 def _is_label_descriptor(descriptor: str) -> bool:

@@ -157,7 +157,7 @@ class ServiceContext:
     def need(self) -> NodeRequirements:
         """The requirements that the service's tasks place on a node."""
         if self._need is None:
-            self._need = build_requirements(self.spec, self.view.networks)
+            self._need = build_requirements(self.spec, self.view.networks, self.view.images)
         return self._need
 
     @property

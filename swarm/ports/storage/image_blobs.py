@@ -254,6 +254,11 @@ class BlobStore:
         blob.depth, blob.is_whole = 0, True
         self._blobs[digest] = blob
 
+    def drop(self, digest: str) -> None:
+        """Delete a complete blob, if it exists. Readers that have already opened it can finish."""
+        if self._blobs.pop(digest, None) is not None:
+            self._get_blob_path(digest).unlink(missing_ok=True)
+
     def drop_unused_blobs(self, unused_s: float) -> int:
         """Delete abandoned uploads, and complete or failed blobs that have been unused for `unused_s`. Return the size
         of the deleted blobs.

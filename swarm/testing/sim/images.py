@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.ca.credentials import Credentials
 from swarm.executors.base import Executor, ExecutorError, Running, Workload
 from swarm.executors.capabilities import ClusterImages
 from swarm.model.image import add_default_tag
-from swarm.model.specs import ContainerSpec, NodeDescription
+from swarm.model.specs import ContainerSpec, NodeDescription, SharedName
 from swarm.moved import add_released_names
 from swarm.plan.images.needs import extract_digest, find_image_consumers
 from swarm.ports.entropy import SeededEntropy
@@ -83,6 +83,8 @@ class SimImageMover:
         """The IDs of the removed nodes from the most recent `refuse_nodes` call. The transfer process must refuse
         connections from these nodes.
         """
+        self.uploads: dict[str, transfer.BeginUpload] = {}
+        """The uploads that have begun and have not been ended, by ID."""
 
     def has_saved_state(self) -> bool:
         return bool(self._machine.images)
@@ -121,7 +123,20 @@ class SimImageMover:
                     else Failure(FailureKind.IMAGE_NOT_FOUND, "the image does not exist on this node")
                 )
             case transfer.FetchImage():
-                return await self._fetch_image(request.image, request.holders)
+                fetched = await self._fetch_image(request.image, request.holders)
+                if isinstance(fetched, ImageSummary) and not fetched.names:
+                    fetched = images[fetched.digest] = evolve(fetched, names=request.names)
+                return fetched
+            case transfer.BeginUpload():
+                self.uploads[request.upload_id] = request
+                return transfer.MissingLayers(request.layers)
+            case transfer.WriteUpload():
+                return transfer.Done()
+            case transfer.FinishUpload():
+                return await self._import_upload(request.upload_id)
+            case transfer.AbortUpload():
+                self.uploads.pop(request.upload_id, None)
+                return transfer.Done()
             case transfer.ReleaseImage():
                 return transfer.ImageRemoval(await self._delete_image(request.digest))
             case transfer.ListUnusedImages():
@@ -151,6 +166,18 @@ class SimImageMover:
             if not any(source.is_up and digest in source.machine.images for source in sources):
                 return Failure(FailureKind.UNREACHABLE, "none of the nodes that hold the image is reachable")
             build_image(self._machine, name, digest)
+        return self._machine.images[digest]
+
+    async def _import_upload(self, upload_id: str) -> ImageSummary | Failure:
+        """Add an uploaded image to the engine. Its ID serves as its digest."""
+        await trio.sleep(self._world.entropy.uniform(*TRANSFER_TIME_RANGE_S))
+        upload = self.uploads.get(upload_id)
+        if upload is None:
+            return Failure(FailureKind.UPLOAD_REJECTED, "the upload was interrupted")
+        digest, names = upload.image_id, (SharedName(upload.name, trio.current_time(), is_uploaded=True),)
+        self._machine.images[digest] = ImageSummary(
+            digest, upload.name, digest, 1, platform=upload.platform, names=names
+        )
         return self._machine.images[digest]
 
     async def _delete_image(self, digest: str) -> bool:

@@ -10,14 +10,18 @@ import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from attrs import asdict, evolve, field, frozen
 
 from swarm.model.image import PINNED_IMAGE_HOST, add_default_tag, make_pinned_name
+from swarm.model.specs import Platform, SharedName
 from swarm.ports.storage import disk
 from swarm.transfer.messages import ImageSummary
 
 IMMUTABLE_NAME_PATTERN = f"{PINNED_IMAGE_HOST}/*"
+NAMES_PER_IMAGE_MAX = 8
+"""The maximum number of names that an entry keeps: its first name, and the most recent others."""
 
 _JSON_KEY_BY_FIELD = {"is_fetched": "is_brought", "local_digest": "made"}
 """Maps a field name to its key in the JSON file, where the two differ. Released versions use these keys, so they must
@@ -51,6 +55,9 @@ class CatalogEntry:
     """The manifest digest that the local engine produces for the image. Set only if the local engine compresses layers
     differently from the engine that built the image.
     """
+    platform: Platform = Platform()
+    names: tuple[SharedName, ...] = ()
+    """The names under which the image was shared, sorted."""
 
     @property
     def immutable_name(self) -> str:
@@ -61,7 +68,9 @@ class CatalogEntry:
         """Return the fields that the daemon needs."""
         # The size comes from a manifest, and msgpack cannot encode integers of more than 64 bits.
         size_bytes = max(0, min(self.size_bytes, 2**63 - 1))
-        return ImageSummary(self.digest, self.name, self.id, size_bytes, self.is_fetched, self.used_at)
+        return ImageSummary(
+            self.digest, self.name, self.id, size_bytes, self.is_fetched, self.used_at, self.platform, self.names
+        )
 
 
 class ImageCatalog:
@@ -74,11 +83,7 @@ class ImageCatalog:
             # A damaged file counts as empty: its images can be shared or fetched again.
             with suppress(ValueError, TypeError, LookupError):
                 saved = json.loads(disk.read_bytes(self._path))
-                entries = [
-                    CatalogEntry(**{_FIELD_BY_JSON_KEY.get(key, key): fields[key] for key in fields})
-                    for fields in saved
-                ]
-                self._entries = {entry.digest: entry for entry in entries}
+                self._entries = {entry.digest: entry for entry in map(_parse_entry, saved)}
 
     @property
     def entries(self) -> Mapping[str, CatalogEntry]:
@@ -102,8 +107,18 @@ class ImageCatalog:
         """Add or update several entries like `put`, with a single write."""
         for entry in entries:
             old = self._entries.get(entry.digest, entry)
-            self._entries[entry.digest] = evolve(entry, name=old.name, is_fetched=old.is_fetched and entry.is_fetched)
+            names = _merge_names(old.name, (*old.names, *entry.names))
+            is_fetched = old.is_fetched and entry.is_fetched
+            self._entries[entry.digest] = evolve(entry, name=old.name, is_fetched=is_fetched, names=names)
         self._save()
+
+    def add_name(self, digest: str, name: SharedName) -> CatalogEntry:
+        """Record that an image was shared again, under a new or an existing name. Return the updated entry."""
+        entry = self._entries[digest]
+        if name.is_uploaded and name.name == entry.name and not entry.names:
+            name = evolve(name, is_uploaded=False)  # an earlier version recorded the name, so it came from an engine
+        self.put(evolve(entry, names=(name,), used_at=name.shared_at))
+        return self._entries[digest]
 
     def drop(self, digest: str) -> None:
         """Remove an entry, if it exists."""
@@ -127,9 +142,30 @@ class ImageCatalog:
         return next((entry.layers[digest] for entry in self._entries.values() if digest in entry.layers), None)
 
     def _save(self) -> None:
-        saved = [
-            {_JSON_KEY_BY_FIELD.get(name, name): value for name, value in asdict(entry).items()}
-            for entry in self._entries.values()
-        ]
+        saved = [_format_entry(entry) for entry in self._entries.values()]
         with suppress(OSError):  # on a full disk, the entries stay in memory and the next change saves them
             disk.replace_bytes(self._path, json.dumps(saved).encode())
+
+
+def _format_entry(entry: CatalogEntry) -> dict[str, Any]:
+    saved = {_JSON_KEY_BY_FIELD.get(name, name): value for name, value in asdict(entry).items()}
+    if not entry.names and entry.platform == Platform():
+        del saved["names"], saved["platform"]  # an entry of an earlier release stays as it was
+    return saved
+
+
+def _parse_entry(saved: Mapping[str, Any]) -> CatalogEntry:
+    fields = {_FIELD_BY_JSON_KEY.get(key, key): saved[key] for key in saved}
+    fields["platform"] = Platform(**fields.get("platform", {}))
+    fields["names"] = tuple([SharedName(**name) for name in fields.get("names", ())])
+    return CatalogEntry(**fields)
+
+
+def _merge_names(first_name: str, names: Iterable[SharedName]) -> tuple[SharedName, ...]:
+    """Return one record for each name, with its latest time. A name counts as uploaded only if all its records do."""
+    merged: dict[str, SharedName] = {}
+    for new in names:
+        old = merged.get(new.name, new)
+        merged[new.name] = SharedName(new.name, max(old.shared_at, new.shared_at), old.is_uploaded and new.is_uploaded)
+    kept = sorted(merged.values(), key=lambda name: (name.name != first_name, -name.shared_at))[:NAMES_PER_IMAGE_MAX]
+    return tuple(sorted(kept, key=lambda name: name.name))

@@ -16,7 +16,8 @@ import trio
 from attrs import evolve
 
 from swarm.http.docker_client import EngineError
-from swarm.model.image import add_default_tag
+from swarm.model.image import add_default_tag, is_locally_built, list_registry_digests
+from swarm.model.specs import Platform, SharedName
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.image_blobs import Blob, BlobError, BlobStore, format_megabytes
@@ -82,18 +83,51 @@ class ImageTransfer:
     async def share(self, name: str, on_progress: OnProgress) -> CatalogEntry:
         """Make a local image available to other nodes. Raises `ImageNotFound` or `EngineError`."""
         id = str((await self._inspect_image(name))["Id"])
-        entry = await self._find_shared_image(id)
-        if entry is not None:
-            return entry  # images are immutable, so there is nothing new to push
-        digest = await self._push_image(id, on_progress)
-        manifests = await self._read_manifests(digest)
-        layers, now = _map_blob_sizes(manifests), self._clock.now()
-        entry = CatalogEntry(
-            digest, add_default_tag(name), id, sum(layers.values()), layers, used_at=now, manifests=manifests
-        )
-        await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
-        self._catalog.put(entry)
-        return entry
+        return await self.share_image(id, SharedName(add_default_tag(name), self._clock.now()), on_progress)
+
+    async def share_image(
+        self, image_id: str, name: SharedName, on_progress: OnProgress = ignore_progress
+    ) -> CatalogEntry:
+        """Make the image with this ID available to other nodes under `name`. Raises `EngineError`."""
+        entry = await self._find_shared_image(image_id)
+        if entry is None:  # images are immutable, so there is nothing to push for a known one
+            digest = await self._push_image(image_id, on_progress)
+            manifests = await self._read_manifests(digest)
+            layers, platform = _map_blob_sizes(manifests), await self._find_platform(image_id, manifests)
+            entry = CatalogEntry(
+                digest, name.name, image_id, sum(layers.values()), layers, manifests=manifests, platform=platform
+            )
+            await self._assign_immutable_name(entry)
+            self._catalog.put(evolve(entry, names=(name,)))
+        elif not name.is_uploaded and name.name != entry.name:
+            return entry  # another tag in the engine does not rename the image
+        return self._catalog.add_name(entry.digest, name)
+
+    async def import_image(self, digest: str, tag: str) -> str:
+        """Pull an image whose manifest is cached, and give it `tag` as its only new name. Return the image's ID."""
+        try:
+            image_id = await self._pull_image(digest, {}, ignore_progress)
+            await self._engine.tag(image_id, *tag.rsplit(":", 1))
+        finally:
+            await run_shielded(partial(self._engine.untag, f"{self._repository}@{digest}"))
+        return image_id
+
+    async def _assign_immutable_name(self, entry: CatalogEntry) -> None:
+        """Tag an image with its immutable name. That name holds only a part of the digest, so a crafted image could
+        collide with another one. Raise `EngineError` rather than move the name.
+        """
+        for other in self._catalog.entries.values():
+            if other.digest != entry.digest and other.immutable_name == entry.immutable_name:
+                raise EngineError(f"the name {entry.immutable_name} already belongs to another image")
+        await self._engine.tag(entry.id, *entry.immutable_name.rsplit(":", 1))
+
+    async def _find_platform(self, image_id: str, manifests: Mapping[str, str]) -> Platform:
+        """Return the platform of an image, or an empty platform if its index lists several."""
+        children = [child for text in manifests.values() for child in json.loads(text).get("manifests") or ()]
+        if sum(child.get("platform", {}).get("os") != "unknown" for child in children) > 1:
+            return Platform()
+        description = await self._engine.inspect_image(image_id) or {}
+        return Platform(str(description.get("Architecture") or ""), str(description.get("Os") or ""))
 
     async def _inspect_image(self, name: str) -> dict[str, Any]:
         description = await self._engine.inspect_image(name)
@@ -112,15 +146,10 @@ class ImageTransfer:
     async def find_provenance(self, name: str) -> ImageProvenance:
         """Return where a local image came from. Raises `ImageNotFound` or `EngineError`."""
         description = await self._inspect_image(name)
-        digests = tuple([str(reference).rpartition("@")[2] for reference in description.get("RepoDigests") or ()])
         shared = await self._find_shared_image(str(description["Id"]))
-        is_built: bool | None = False
-        if not digests or (description.get("Identity") or {}).get("Build"):
-            is_built = True
-        elif description["Id"] in digests and "Identity" not in description:
-            # With the containerd store, even a built image has a digest, which equals its ID. Only `Identity` could tell.
-            is_built = None
-        return ImageProvenance(is_built, digests, shared.digest if shared else "")
+        return ImageProvenance(
+            is_locally_built(description), list_registry_digests(description), shared.digest if shared else ""
+        )
 
     async def _push_image(self, image_id: str, on_progress: OnProgress) -> str:
         """Push an image to the loopback registry, and return its manifest digest.
@@ -230,7 +259,8 @@ class ImageTransfer:
             id = await self._pull_image(local_digest, layers, on_progress)
         size, now = sum(layers.values()), self._clock.now()
         entry = CatalogEntry(digest, add_default_tag(name), id, size, layers, True, now, manifests, local_digest)
-        await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
+        entry = evolve(entry, platform=await self._find_platform(id, manifests), names=request.names)
+        await self._assign_immutable_name(entry)
         if request.assigns_name:
             await self._tag_with_user_name(id, entry.name)
         await self._engine.untag(f"{self._repository}@{local_digest or digest}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import Instant
+from swarm.model.specs import SharedName
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import LOCAL_ONLY, NODES, OPERATORS, At, wire_message
 
@@ -35,6 +36,8 @@ class ImageHolders:
     """
     may_assign_name: bool = True
     """Whether the requesting node may tag the image with the requested name."""
+    names: tuple[SharedName, ...] = ()
+    """The names under which the image was shared. Set only if the request has a name."""
 
 
 @wire_message("images.find", to="images", at=At.LEADER, roles=NODES)
@@ -152,6 +155,15 @@ class ListImages(Request[tuple[ImageView, ...]]):
     """List all images that a node can serve to other nodes, sorted by name."""
 
 
+@wire_message("images.lookup", to="images", at=At.LEADER, roles=OPERATORS)
+@frozen
+class LookUpImage(Request[str]):
+    """Return the digest of the cluster's newest image of this name that the service may use by name, or an empty string."""
+
+    image: str
+    service: str
+
+
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class SpreadImage(Request[tuple[str, ...]]):
@@ -229,6 +241,16 @@ class RenewRegistryLogin(Request[None]):
     """
 
     host: str
+
+
+@wire_message("images.create_login", to="images", at=At.LEADER, roles=OPERATORS)
+@frozen
+class CreateRegistryLogin(Request[None]):
+    """Run a command that prints a registry's password on the leader, and store the login only if the command succeeds."""
+
+    host: str
+    username: str
+    command: str = field(repr=False)
 
 
 # --- local requests ------------------------------------------------------------------------------------------------

@@ -149,6 +149,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "files.create": lambda m: _describe_store_change(f"{m.kind}.create", m.name),
     "files.remove": lambda m: _describe_store_change(f"{m.kind}.remove", *m.names),
     "files.update": lambda m: _describe_store_change(f"{m.kind}.update", m.name, is_dry_run=m.plan_only),
+    "images.create_login": lambda m: _describe_store_change("registry.login", m.host),
     "images.offer": lambda m: _describe_host_change("image.offer", m.image),
     "images.prune": lambda m: _describe_host_change("image.prune", is_dry_run=m.plan_only),
     "images.prune_all": lambda m: _describe_host_change("image.prune", detail="all", is_dry_run=m.plan_only),
@@ -176,6 +177,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "stacks.rollback": lambda m: _describe_store_change("stack.rollback", m.name, is_dry_run=m.plan_only),
     "token.create": lambda m: _describe_store_change("token.create", detail=f"for a {m.role.name.lower()}"),
     "token.remove": lambda m: _describe_store_change("token.remove", *m.ids),
+    "uploads.open": lambda m: _describe_host_change("image.upload", m.name, detail=m.image_id, is_dry_run=m.plan_only),
     "volumes.copies": lambda m: _describe_store_change("volume.set-replicas", m.name),
     "volumes.move": lambda m: _describe_store_change("volume.move", m.name, detail=f"to {m.node}"),
     "volumes.promote": lambda m: _describe_store_change("volume.promote", m.name),
@@ -195,11 +197,13 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     people.token.exchange
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
     stacks.history stacks.progress stacks.upload
+    images.lookup uploads.chunk uploads.complete
 """.split())  # noqa: SIM905  # fmt: skip
-"""The tags of requests that are recorded only when denied: all reads, and four others.
+"""The tags of requests that are recorded only when denied: all reads, and a few others.
 
 `docker.connect` only tunnels requests, which are recorded individually. `ca.renew_expired` is sent by daemons.
 `people.token.exchange` precedes every command that uses an access token, and changes nothing.
+`uploads.chunk` and `uploads.complete` continue an upload, which is recorded when it is opened.
 `node.unlock` only affects a locked manager, which can reach neither its own log nor the leader.
 """
 
@@ -211,6 +215,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     examiner.relay_services examiner.relay_ways examiner.try_services examiner.try_ways examiner.waits_for_key exec.input
     exec.run_there images.find images.follow images.login images.needed images.survey images.trouble images.unused
     people.usage.get people.usage.record
+    images.assign_upload images.publish_upload uploads.chunk_there uploads.complete_there uploads.open_there
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside

@@ -19,7 +19,7 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker import image_pulls
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.images import ImageOrigin, OfferProgress
+from swarm.wire.messages.images import ImageOrigin, LookUpImage, OfferProgress
 
 
 @pytest.fixture(autouse=True)
@@ -49,8 +49,11 @@ class Node(Context):
     """A fake node whose engine has the images in `origins`."""
 
     origins: ClassVar[dict[str, ImageOrigin]] = {}
+    pushed: ClassVar[dict[str, str]] = {}
 
     def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
+        if isinstance(request, LookUpImage):
+            return self.pushed.get(request.image, "")
         if request.image not in self.origins:
             raise SwarmError(ErrorCode.NOT_FOUND, f"this machine's engine has no image {request.image}")
         return self.origins[request.image]
@@ -101,6 +104,31 @@ def test_image_name_resolves_to_local_build_before_registry(
         assert digest in capsys.readouterr().err
         return
     assert isinstance(runtime, ContainerSpec) and runtime.image == f"app:latest@{digest}"
+
+
+@pytest.mark.parametrize(
+    ("image", "in_registry", "digest"),
+    [
+        ("shop/api", REGISTRY, HERE),  # on Docker Hub, this name belongs to a stranger
+        ("shop-api", "", HERE),
+        ("nginx", REGISTRY, REGISTRY),
+        ("myapp", "", HERE),
+        ("registry.example/shop-api", REGISTRY, REGISTRY),
+        ("registry.example/shop-api", "", ""),  # an old upload must not stand in for an unreachable registry
+    ],
+)
+def test_name_without_local_build_resolves_to_pushed_image(
+    image: str, in_registry: str, digest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def resolve_in_registry(image: str, *_: object) -> str:
+        if not in_registry:
+            raise ExecutorError("not found")
+        return f"{image}:latest@{in_registry}"
+
+    monkeypatch.setattr(image_pulls, "resolve_image_digest", resolve_in_registry)
+    monkeypatch.setattr(Node, "pushed", {image: HERE})
+    runtime = resolve_image(Node(""), ServiceSpec("shop_api", TaskSpec(ContainerSpec(image))), set()).task.runtime
+    assert isinstance(runtime, ContainerSpec) and runtime.image.partition("@")[2] == digest
 
 
 @pytest.fixture

@@ -32,6 +32,7 @@ from swarm.wire.messages.control import (
     ServiceWriteResult,
     UpdateService,
 )
+from swarm.wire.messages.images import LookUpImage
 from swarm.wire.messages.networks import CreateNetwork, CreateNetworkResult, ListNetworks, NetworkView, RemoveNetworks
 from swarm.wire.messages.secrets import (
     CreateFile,
@@ -76,6 +77,8 @@ class Cluster(Context):
                 return tuple([NetworkView(it, self._users(it.name)) for it in self.networks.values()])
             case ListFiles(kind):
                 return tuple([self._seen(it) for it in self.files.values() if it.kind is kind])
+            case LookUpImage():
+                return ""
             case GetService(id):
                 return SimpleNamespace(service=self.services[id])
         if not getattr(request, "plan_only", False):

@@ -42,7 +42,8 @@ def test_operator_and_user_requests_are_not_classified_as_internal() -> None:
 
 
 def test_every_write_is_audited() -> None:
-    assert WRITES - AUDIT_RULES.keys() == {"node.unlock"}
+    assert WRITES - AUDIT_RULES.keys() == {"node.unlock", "uploads.chunk", "uploads.complete"}
+    assert "uploads.open" in AUDIT_RULES, "the later steps of an upload are accepted only after this one"
 
 
 @pytest.mark.parametrize(

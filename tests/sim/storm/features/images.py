@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import Platform, ServiceSpec
 from swarm.plan.images.needs import find_image_consumers
 from swarm.testing.faults import pick_manager
 from swarm.testing.sim.images import build_image
+from swarm.wire.messages.image_uploads import CompleteUpload, SendLayerChunk, UploadImage
 from swarm.wire.messages.images import (
+    CreateRegistryLogin,
     OfferImage,
     PruneAllImages,
     PruneImages,
@@ -43,12 +45,29 @@ class Images(Feature):
         return with_runtime(spec, image=f"{NAME}:latest@{self.draw.pick(digests)}")
 
     def actions(self) -> Sequence[Action]:
-        return (self.deploy, self.deploy, self.spread, self.prune, self.remove, self.renew_login)
+        return (self.deploy, self.deploy, self.upload, self.spread, self.prune, self.remove, self.renew_login)
 
     async def deploy(self) -> None:
         """Build an image, and update a service to it."""
         name = self.pick_service(is_container).spec.name
         digest = await self._build()
+        await self.story.update(name, lambda spec: with_runtime(spec, image=f"{NAME}:latest@{digest}"))
+
+    async def upload(self) -> None:
+        """Upload an image through any manager, and update a service to it. Some clients vanish before they finish."""
+        name, manager = self.pick_service(is_container).spec.name, pick_manager(self.world)
+        self._builds += 1
+        digest = f"sha256:{self._builds:064}"
+        opening = UploadImage(NAME, digest, (digest,), Platform("amd64", "linux"))
+        async with self.world.stream(manager, opening, to="uploads") as tickets:
+            async for ticket in tickets:
+                await self.world.ask(manager, SendLayerChunk(ticket.upload_id, digest, b"", True), to="uploads")
+                if self.draw.one_in(4):
+                    return
+                await self.world.ask(manager, CompleteUpload(ticket.upload_id), to="uploads")
+                break
+            else:
+                return
         await self.story.update(name, lambda spec: with_runtime(spec, image=f"{NAME}:latest@{digest}"))
 
     async def spread(self) -> None:
@@ -61,8 +80,11 @@ class Images(Feature):
         await self.story.ask(RemoveImages((self.draw.pick(self._listed_digests()),)))
 
     async def renew_login(self) -> None:
-        """Ask to renew a login that does not exist. A successful renewal would run a real process."""
-        await self.story.ask(RenewRegistryLogin(REGISTRY_IMAGE.partition("/")[0]))
+        """Ask to renew a login that does not exist, or to create one without a command. A successful request would run
+        a real process.
+        """
+        host = REGISTRY_IMAGE.partition("/")[0]
+        await self.story.ask(RenewRegistryLogin(host) if self.draw.one_in(2) else CreateRegistryLogin(host, "bot", ""))
 
     async def heal(self) -> None:
         """Reload the needed images that no node has any longer, for example because they were lost with a machine."""

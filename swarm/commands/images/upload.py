@@ -1,0 +1,135 @@
+"""Uploads an image from this machine's engine to a cluster over a login, sending only the layers that the cluster lacks."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Generator, Sequence
+from contextlib import closing
+from typing import cast
+
+from attrs import evolve
+
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.common.progress import ProgressDisplay
+from swarm.commands.images.archive import ImageArchive, LocalImage, export_image, find_local_image
+from swarm.executors.base import ExecutorError
+from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.client import LocalClient
+from swarm.wire.messages.image_uploads import (
+    ENGINE_REFUSED_DETAIL,
+    CompleteUpload,
+    SendLayerChunk,
+    UploadImage,
+    UploadTicket,
+)
+
+OPEN_TIMEOUT_S = 120.0
+"""Seconds to wait for an upload to be accepted. The receiving node may have to start its transfer process."""
+CHUNK_TIMEOUT_S = 300.0
+"""Seconds to wait for a chunk to be stored. This allows for a link of 30 kbit/s."""
+IMPORT_TIMEOUT_S = 1900.0
+"""Seconds to wait for the import. The manager gives up slightly earlier, with a more specific error."""
+COMPRESSION_LEVEL = 3
+"""The zlib level. Higher levels save little and are slower than most uplinks."""
+
+
+def require_local_image(name: str) -> LocalImage:
+    """Return the image of this name in this machine's engine. Exit with an error if there is none."""
+    try:
+        image = find_local_image(name)
+    except ExecutorError as error:
+        exit_with_error(f"cannot read image {name}: {error}")
+    if image is None:
+        exit_with_error(f"this machine's engine has no image {name}", hint="run `docker images` to list its images")
+    return image
+
+
+def check_upload(context: Context, name: str, image: LocalImage | None) -> str:
+    """Check an upload without sending anything. Return the image's digest if the cluster already has the image, and
+    otherwise an empty string. `image` is None if it has not been built yet. Raises `SwarmError`.
+    """
+    request = UploadImage(name) if image is None else _build_request(image)
+    with (
+        LocalClient(context.socket) as client,
+        closing(_open_upload(client, evolve(request, plan_only=True))) as stream,
+    ):
+        return next(stream).digest
+
+
+def upload_image(context: Context, image: LocalImage) -> str:
+    """Upload an image, showing progress, and return its digest in the cluster. Raises `SwarmError`."""
+    request, display = _build_request(image), ProgressDisplay(context.quiet)
+    try:
+        try:
+            return _run_upload(context, image, request, display)
+        except SwarmError as error:
+            if ENGINE_REFUSED_DETAIL not in error.details:
+                raise
+        display.show(f"{image.name}: the node could not import the image; sending all layers")
+        return _run_upload(context, image, evolve(request, sends_all=True), display)
+    except ExecutorError as error:
+        raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
+    finally:
+        display.end()
+
+
+def _build_request(image: LocalImage) -> UploadImage:
+    return UploadImage(add_default_tag(image.name), image.id, image.layers, image.platform)
+
+
+def _open_upload(client: LocalClient, request: UploadImage) -> Generator[UploadTicket, None, None]:
+    """Yield the upload's ticket. The upload stays open until the generator is closed."""
+    stream = cast("Generator[UploadTicket, None, None]", client.stream(request, timeout_s=OPEN_TIMEOUT_S))
+    with closing(stream):
+        try:
+            ticket = next(stream, None)
+        except SwarmError as error:
+            if error.code is ErrorCode.INVALID and error.text.startswith("unknown message"):
+                text = f"cannot upload image {request.name}: the managers have an older version of swarm"
+                hint = "upgrade all managers, or push the image to a registry"
+                raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": hint}) from None
+            raise
+        if ticket is None:
+            raise SwarmError(ErrorCode.UNAVAILABLE, "the upload was interrupted; run the command again")
+        yield ticket
+
+
+def _run_upload(context: Context, image: LocalImage, request: UploadImage, display: ProgressDisplay) -> str:
+    # All requests use one connection, because another connection might reach another manager.
+    with LocalClient(context.socket) as client, closing(_open_upload(client, request)) as stream:
+        ticket = next(stream)
+        if ticket.digest:
+            digest = client.ask(CompleteUpload(ticket.upload_id), timeout_s=IMPORT_TIMEOUT_S)
+            display.show(f"{image.name}: the cluster already has this build")
+            return digest
+        display.show(f"{image.name}: exporting")
+        with export_image(image) as archive:
+            sent_bytes = _send_layers(client, ticket, archive, image.name, display)
+            config = archive.config
+        display.show(f"{image.name}: importing")
+        digest = client.ask(CompleteUpload(ticket.upload_id, config), timeout_s=IMPORT_TIMEOUT_S)
+        display.show(_format_summary(image, ticket.missing, sent_bytes + len(config)))
+        return digest
+
+
+def _send_layers(
+    client: LocalClient, ticket: UploadTicket, archive: ImageArchive, name: str, display: ProgressDisplay
+) -> int:
+    """Send the missing layers, and return the number of compressed bytes that were sent."""
+    sizes = {layer: archive.get_stored_size(layer) for layer in ticket.missing}
+    total, done_bytes, sent_bytes = output.format_size(sum(sizes.values())), 0, 0
+    for layer, size in sizes.items():
+        for chunk, position in archive.read_layer(layer):
+            data, is_last = zlib.compress(chunk, COMPRESSION_LEVEL), len(chunk) < UPLOAD_CHUNK_BYTES_MAX
+            client.ask(SendLayerChunk(ticket.upload_id, layer, data, is_last), timeout_s=CHUNK_TIMEOUT_S)
+            sent_bytes += len(data)
+            display.show(f"{name}: uploading {output.format_size(done_bytes + position)} of {total}")
+        done_bytes += size
+    return sent_bytes
+
+
+def _format_summary(image: LocalImage, missing: Sequence[str], sent_bytes: int) -> str:
+    layers = output.format_count(len(set(image.layers)), "layer")
+    return f"{image.name}: uploaded {len(missing)} of {layers}, {output.format_size(sent_bytes)} sent"

@@ -1,0 +1,142 @@
+"""Messages for uploading an image over a login.
+
+The client opens `UploadImage` and keeps the stream open. It then sends `SendLayerChunk` for the missing layers, and
+`CompleteUpload`, over the same connection. If the stream ends for any reason, the upload is discarded.
+"""
+
+from __future__ import annotations
+
+from attrs import field, frozen
+
+from swarm.model.ids import NodeId
+from swarm.model.specs import Platform
+from swarm.runtime.message import Request, Subscribe
+from swarm.wire.registry import MANAGERS, OPERATORS, USERS, At, Lane, wire_message
+
+ENGINE_REFUSED_DETAIL = "engine_refused"
+"""The error detail that is set if the receiving node's engine refused the image. The engine may have lost a layer that
+the upload reused, so an upload with `sends_all` may succeed.
+"""
+
+
+# --- between a client and its manager ------------------------------------------------------------------------------
+@frozen
+class UploadTicket:
+    """The manager's answer to `UploadImage`."""
+
+    upload_id: str
+    missing: tuple[str, ...] = ()
+    """The digests of the layers that the client must send."""
+    digest: str = ""
+    """The image's digest if the cluster already has the image. The client then sends no layers and no configuration."""
+
+
+@wire_message("uploads.open", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@frozen
+class UploadImage(Subscribe[UploadTicket]):
+    """Start an upload. The stream has one item, and stays open for as long as the upload is in progress.
+
+    Fails with DENIED if the name belongs to none of a deployer's stacks, with NOT_FOUND if no node can receive uploads,
+    and with PRECONDITION if no node can run the image or a limit is reached.
+    """
+
+    name: str
+    image_id: str = ""
+    """The image's ID in the client's engine."""
+    layers: tuple[str, ...] = ()
+    """The digests of the uncompressed layers, lowest first."""
+    platform: Platform = Platform()
+    """The image's platform. It is empty in a dry run for an image that has not been built yet."""
+    plan_only: bool = False
+    """Whether to only check the upload and report what it would send."""
+    sends_all: bool = False
+    """Whether to send all layers, even those that the receiving node has."""
+
+
+@wire_message("uploads.chunk", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@frozen
+class SendLayerChunk(Request[None]):
+    """Append up to `UPLOAD_CHUNK_BYTES_MAX` bytes to a layer. Each chunk is a complete zlib stream."""
+
+    upload_id: str
+    layer: str
+    data: bytes = field(repr=False)
+    is_last: bool = False
+
+
+@wire_message("uploads.complete", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@frozen
+class CompleteUpload(Request[str]):
+    """Import the uploaded image. The reply is the image's digest, and is sent once services can use the image."""
+
+    upload_id: str
+    config: bytes = field(default=b"", repr=False)
+    """The image configuration, as JSON."""
+
+
+# --- between that manager and the leader ---------------------------------------------------------------------------
+@frozen
+class UploadAssignment:
+    """The node that receives an upload, and the digests of its images whose layers the upload may reuse."""
+
+    node_id: NodeId
+    reusable: tuple[str, ...]
+
+
+@wire_message("images.assign_upload", to="images", at=At.LEADER, roles=MANAGERS)
+@frozen
+class AssignUpload(Request[UploadAssignment]):
+    """Check an upload against the latest cluster state, and choose the node that receives it."""
+
+    name: str
+    platform: Platform
+    user: str = ""
+    """The name of the uploading user. Empty for an operator of the calling manager."""
+    plan_only: bool = False
+
+
+@wire_message("images.publish_upload", to="images", at=At.LEADER, roles=MANAGERS)
+@frozen
+class PublishUpload(Request[None]):
+    """Wait until a node has reported an uploaded image, and have the nodes that will need the image fetch it."""
+
+    node_id: NodeId
+    digest: str
+    name: str
+    shared_at: float
+    """The time that the node recorded for the upload. It distinguishes this upload from earlier ones of the same image."""
+
+
+# --- between managers and the receiving node -----------------------------------------------------------------------
+@wire_message("uploads.open_there", to="uploads", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class OpenUploadOnNode(Subscribe[UploadTicket]):
+    """Start an upload on this node or on a node connected to it. Fails with NOT_FOUND for any other node."""
+
+    upload_id: str
+    assignment: UploadAssignment
+    image: UploadImage
+
+
+@wire_message("uploads.chunk_there", to="uploads", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class RelayLayerChunk(Request[None]):
+    """Pass a chunk on toward the receiving node."""
+
+    chunk: SendLayerChunk
+
+
+@frozen
+class ImportedImage:
+    """An uploaded image in the receiving node's engine."""
+
+    digest: str
+    shared_at: float
+
+
+@wire_message("uploads.complete_there", to="uploads", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class CompleteUploadOnNode(Request[ImportedImage]):
+    """Have the receiving node import the uploaded image."""
+
+    completion: CompleteUpload
