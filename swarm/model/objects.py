@@ -223,6 +223,8 @@ class UpdateStatus:
     """A description of the unmet dependencies of the new spec. The update replaces no task until this is empty."""
     is_image_missing: bool = False
     """Whether a node has failed to pull the new image in advance."""
+    checked_revision: int = 0
+    """The revision whose dependencies `waits_for` describes, or 0 if they have not been checked yet."""
 
 
 @union_tag(3)

@@ -349,7 +349,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "number state due_at started_at ended_at exit_code by times missed_nodes", note=filter_text
     ),
     UpdateStatus: _build_field_rules(
-        "state started_at completed_at total failed is_image_missing", message=filter_text, waits_for=filter_text
+        "state started_at completed_at total failed is_image_missing checked_revision",
+        message=filter_text,
+        waits_for=filter_text,
     ),
     TaskAddress: _build_field_rules("network address address_ipv6"),
     ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),

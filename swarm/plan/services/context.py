@@ -161,6 +161,16 @@ class ServiceContext:
         return self._need
 
     @property
+    def awaits_dependencies(self) -> bool:
+        """Whether an update that is due or in progress still needs the `order` planner to confirm its dependencies."""
+        status = self.service.update_status
+        if not self.spec.after or self.is_halted:
+            return False
+        if status is None or not self.is_updating:
+            return True  # the check happens once the update has been started
+        return bool(status.waits_for) or status.checked_revision != self.service.revision
+
+    @property
     def can_store_prefetches(self) -> bool:
         """Whether all managers can store a request to pull an image in advance."""
         if self._can_store_prefetches is None:

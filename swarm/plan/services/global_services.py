@@ -23,7 +23,7 @@ from swarm.plan.services.orchestrator import Orchestrator
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
 from swarm.plan.services.slots import Slot, build_slot, find_finished_task, load_slot, make_stop_change
-from swarm.plan.services.successor import make_task_creation_change
+from swarm.plan.services.successor import choose_vacant_slot_revision, make_task_creation_change
 from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_update_task_start
 from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
@@ -110,7 +110,8 @@ def _reconcile_node(ctx: ServiceContext, slot: Slot) -> Slot | None:
         reason = make_task_reason(
             ReasonCode.SCALED_UP, f"global service: node {ctx.get_node_name(slot.node)} had no task"
         )
-        ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason))
+        revision = choose_vacant_slot_revision(ctx, slot)
+        ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason, revision=revision))
     return None
 
 

@@ -2,8 +2,8 @@
 
 An update stops no healthy task before the successor can start. Two conditions must hold:
 
-1. The dependencies of the new spec are met. Until then the update replaces nothing, and `update_status.waits_for` says
-   why. The `order` planner clears that field when they are met.
+1. The dependencies of the new spec are met. The `order` planner records that in the update's status, and until then the
+   update replaces nothing (`ServiceContext.awaits_dependencies`).
 2. The new image is on the task's node. A stop-first step therefore begins by asking that node to pull the image, and
    the scheduler then prefers the node (`plan/scheduler/prefetched.py`).
 
@@ -30,18 +30,6 @@ from swarm.plan.images.prefetch import is_node_able_to_prefetch, request_prefetc
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import SlotRepair, make_task_creation_change
-from swarm.plan.start_order.waits import DependencyChecker
-
-
-def describe_unmet_dependencies(ctx: ServiceContext) -> str:
-    """Describe the dependencies that the update must wait for. Return an empty string if there are none."""
-    if not ctx.spec.after:
-        return ""
-    status = ctx.service.update_status
-    # The `order` planner is stricter after a leader change, so a stored wait is left for it to clear.
-    if status is not None and status.waits_for:
-        return status.waits_for
-    return DependencyChecker(ctx.view, ctx.now).find_service_blocker(ctx.service, ctx.spec).waits_for
 
 
 def await_image(ctx: ServiceContext, leaving: Iterable[Task]) -> list[Change] | None:

@@ -22,6 +22,7 @@ from swarm.model.prefetch import PrefetchState
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState, UpdateOrder
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
+from swarm.plan.services.readiness import await_image
 from swarm.plan.services.restart import (
     NODE_LOSS_STATES,
     RestartDecision,
@@ -189,7 +190,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     stale = [task for task in usable_tasks if task not in fresh]
     best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
-    if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_update_task(ctx, best)):
+    if best is not None and (best.status.state is TaskState.RUNNING or _may_stop_for_step(ctx, best, stale, repair)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"
         for task in stale:
@@ -253,9 +254,17 @@ def _was_stopped_without_failure(task: Task) -> bool:
     return not task.is_live and (task.status.state not in FAILURE_STATES or task.has_reason(ReasonCode.CONSTRAINT))
 
 
-def _is_stop_first_update_task(ctx: ServiceContext, step: Task) -> bool:
-    """Return True if `step` is an update's new task and the old task must stop before it starts."""
-    return step.origin is TaskOrigin.UPDATE and ctx.update_config.order is UpdateOrder.STOP_FIRST
+def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], repair: SlotRepair) -> bool:
+    """Return True if `step` is the new task of an update that has become stop-first, and the old tasks may stop for it
+    now. If the step's image must be pulled first, add that request to `repair`.
+    """
+    if step.origin is not TaskOrigin.UPDATE or ctx.update_config.order is not UpdateOrder.STOP_FIRST:
+        return False
+    if ctx.awaits_dependencies:
+        return False
+    requests = await_image(ctx, old_tasks)
+    repair.changes += requests or ()
+    return requests is None
 
 
 def select_task_to_keep(tasks: list[Task]) -> Task | None:

@@ -35,7 +35,7 @@ from swarm.plan.services.slots import (
     load_slot,
     make_stop_change,
 )
-from swarm.plan.services.successor import make_task_creation_change
+from swarm.plan.services.successor import choose_vacant_slot_revision, make_task_creation_change
 from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_update_task_start
 from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
@@ -108,7 +108,8 @@ def _create_missing_tasks(work: ServiceWork, missing_count: int) -> Slices[int]:
         work.draft.slots_left -= 1
         slot = load_slot(work.ctx, str(number))
         if not is_slot_serving(work.ctx, slot):
-            changes.append(make_task_creation_change(work.ctx, slot, reason))
+            revision = choose_vacant_slot_revision(work.ctx, slot) if slot.tasks else None
+            changes.append(make_task_creation_change(work.ctx, slot, reason, revision=revision))
             missing_count -= 1
             work.draft.changes_left -= 1
     work.draft.add(*changes)

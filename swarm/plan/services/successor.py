@@ -102,12 +102,21 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     dependency or could not pull its image, the task's own revision keeps the slot serving.
     """
     status, spec = ctx.service.update_status, ctx.spec_of(task)
-    if status is None or not (status.waits_for or status.is_image_missing) or ctx.is_clean(task):
+    is_blocked = ctx.awaits_dependencies or (status is not None and status.is_image_missing)
+    if ctx.is_job or not is_blocked or ctx.is_clean(task):
         return ctx.service.revision
     # The old revision must not use a secret that was removed, or bring back an option that an admin has taken away.
     if find_missing_references(ctx.view, spec.task) or find_revoked_option(ctx.view, ctx.spec, spec):
         return ctx.service.revision
-    return task.revision
+    # The enforcer applies the current constraints to every task, and would reject one that was placed by the old ones.
+    is_placed_alike = set(ctx.spec.task.placement.constraints) <= set(spec.task.placement.constraints)
+    return task.revision if is_placed_alike else ctx.service.revision
+
+
+def choose_vacant_slot_revision(ctx: ServiceContext, slot: Slot) -> RevisionNumber:
+    """Return the revision of the next task of a slot without live tasks, such as one that a volume move has stopped."""
+    last = next((task for task in reversed(slot.tasks) if task.status.running_at), None)
+    return ctx.service.revision if last is None else choose_replacement_revision(ctx, last)
 
 
 def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> None:

@@ -35,7 +35,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
-from swarm.plan.services.readiness import await_image, describe_unmet_dependencies, find_failed_prefetch
+from swarm.plan.services.readiness import await_image, find_failed_prefetch
 from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
 from swarm.plan.services.restart import describe_termination, get_end_time
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec
@@ -182,8 +182,8 @@ def plan_update(
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
             return UpdateStep(changes=_apply_failure_action(ctx, after, failures[0], config.failure_action))
     allowance = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
-    if dirty and allowance and (waits_for := describe_unmet_dependencies(ctx)):
-        after, allowance = evolve(after, waits_for=waits_for), 0
+    if ctx.awaits_dependencies:
+        allowance = 0
     step = UpdateStep(
         pending[:allowance], pending[allowance:], min(len(rollout.waiting), max(0, allowance - len(pending)))
     )

@@ -6,7 +6,7 @@ checks the dependencies when the task is READY, so they apply at the time of eac
 good. Running tasks are therefore never affected, and a new leader finds everything it needs in the store.
 
 An update replaces no task while the new spec's dependencies are unmet (see `plan/services/readiness.py`). This planner
-keeps `update_status.waits_for` current, and clearing that field resumes the update.
+checks them for as long as the update lasts, and records the result in its status.
 """
 
 from __future__ import annotations
@@ -184,8 +184,9 @@ def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: D
     if status is not None and status.state in ACTIVE_UPDATE_STATES and (service.spec.after or status.waits_for):
         dependencies += service.spec.after
         waits_for = checker.find_service_blocker(service, service.spec).waits_for
-        if waits_for != status.waits_for:
-            yield Update(evolve(service, update_status=evolve(status, waits_for=waits_for)))
+        checked = evolve(status, waits_for=waits_for, checked_revision=service.revision)
+        if checked != status:
+            yield Update(evolve(service, update_status=checked))
     memory.waiting.replace(service.id, dependencies)
 
 

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.changes import Update
+from swarm.model.changes import Advance, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode
@@ -192,6 +192,59 @@ def test_old_revision_restarts_and_moves_after_a_failed_pull() -> None:
     assert world.programs() == ["v1", "v1"] and first.node_id not in {task.node_id for task in world.running()}
 
 
+@pytest.mark.parametrize("shape", ["plain", "global"])
+def test_slot_that_was_stopped_for_another_reason_returns_with_the_old_revision(shape: str) -> None:
+    world = start_world(**SHAPES[shape])
+    before = world.programs()
+    world.refused.add("v2")
+    world.declare(make_web("v2", **SHAPES[shape]))
+    world.pass_time(60)
+    world.commit(*(Advance(task.id, desired=TaskState.SHUTDOWN) for task in world.running()))  # as a volume move does
+    world.agents()
+    world.pass_time(60)
+    assert world.programs() == before
+
+
+def test_changing_a_blocked_start_first_update_to_stop_first_waits_for_the_image() -> None:
+    fields = {**SHAPES["host port"], "mode": Global()}
+    world = start_world(**fields)
+    world.slow.add("v2")
+    for order in (UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST):
+        world.declare(make_web("v2", update=UpdateConfig(order=order), **fields))
+        world.pass_time(60)
+        assert world.programs() == ["v1"] * 3
+    world.slow.clear()
+    world.pass_time(60)
+    assert world.programs() == ["v2"] * 3
+
+
+def test_checker_detects_a_stop_before_the_pull(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = start_world()
+    monkeypatch.setattr("swarm.plan.services.update.await_image", lambda ctx, leaving: None)
+    world.declare(make_web("v2"))
+    with pytest.raises(AssertionError, match="before its node had image v2"):
+        world.run()
+
+
+def test_checker_detects_a_stop_before_a_dependency_is_met(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = start_world()
+    world.create(evolve(spec("db"), after=(Dependency("missing"),)))
+    world.pass_time(1)
+    monkeypatch.setattr("swarm.plan.services.context.ServiceContext.awaits_dependencies", False)
+    world.declare(make_web("v1", after=(Dependency("db"),), at_most_one=True))
+    with pytest.raises(AssertionError, match="before its dependency db was met"):
+        world.run()
+
+
+def test_old_revision_does_not_restart_against_a_new_constraint() -> None:
+    world = start_world(mode=Replicated(1))
+    world.declare(make_web("v2", mode=Replicated(1), after=(Dependency("db"),), placement=Placement(("node.id==a",))))
+    world.run()
+    world.report(world.running()[0].id, TaskState.FAILED, exit_code=1)
+    world.pass_time(60)
+    assert [(world.program(task), task.node_id) for task in world.live()] == [("v2", "a")]
+
+
 def test_rollback_waits_for_its_image_too() -> None:
     world = start_world()
     world.declare(make_web("v2"))
@@ -288,6 +341,20 @@ def test_old_revision_restarts_after_a_newer_migration_has_failed(is_web_updated
         world.pass_time(FAST.delay_s)
         assert world.programs() == ["v1"]
     assert not list_remaining_changes(world)
+
+
+def test_update_halts_when_a_dependency_goes_down_halfway() -> None:
+    fields: dict[str, Any] = {"after": (Dependency("db"),), "update": UpdateConfig(delay_s=30)}
+    world = start_world()
+    world.create(spec("db"))
+    world.declare(make_web("v2", **fields))
+    world.run()
+    world.scale(0, "db")
+    world.pass_time(600)
+    assert world.programs() == ["v2", "v1"]
+    world.scale(1, "db")
+    world.run()
+    assert world.programs() == ["v2", "v2"]
 
 
 def test_suggested_rollback_works_after_a_failed_migration() -> None:

@@ -80,6 +80,8 @@ def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Itera
     status, mode = service.update_status, service.spec.mode
     if status is not None and status.state in _REPORTED_UPDATE_STATES:
         yield status.message
+    if status is not None and status.waits_for:
+        yield f"the update replaces no task while it is waiting for {status.waits_for}"
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
         yield "no tasks will start: --max-concurrent is 0"
     yield from describe_unserved_ports(view, service.spec)
