@@ -11,6 +11,8 @@ from swarm.model.text.durations import parse_duration_s
 
 STACK_LABEL = "com.docker.stack.namespace"
 """The label that names the stack to which a service, network, secret or config belongs."""
+STACK_IMAGE_LABEL = "com.docker.stack.image"
+"""The service label in which the Docker CLI records the image as the Compose file spells it."""
 SHARED_DATA_LABEL = "swarm.shared-data"
 """The container label that allows other containers to write to a service's volumes and directories. Any value except
 `false` enables it.

@@ -20,6 +20,7 @@ from swarm.model.ids import Instant, NodeId, Version, is_id
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, Replicated
+from swarm.model.stacks import Release, ReleaseKind, ReleaseResult
 from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_author_name, format_node_name
 from swarm.model.store.view import StoreView
@@ -51,6 +52,8 @@ class EventSubject(StrEnum):
     """An alert. The action is its `AlertKind` when it fires, and `resolve` when it is resolved."""
     WEBHOOK = "webhook"
     """A webhook that receives alerts. Only admins may see these events."""
+    RELEASE = "release"
+    """A release of a stack. The event's name is the name of the stack."""
     USER = "user"
     """A user. Only admins may see these events."""
 
@@ -95,6 +98,15 @@ RUN_ACTIONS = {
     RunState.SKIPPED: EventAction.SKIP,
 }
 
+RELEASE_ACTIONS = {
+    ReleaseResult.RUNNING: EventAction.START,
+    ReleaseResult.SUCCEEDED: EventAction.COMPLETE,
+    ReleaseResult.FAILED: EventAction.FAIL,
+    ReleaseResult.ROLLED_BACK: EventAction.FAIL,
+    ReleaseResult.SUPERSEDED: EventAction.STOP,
+    ReleaseResult.CANCELED: EventAction.STOP,
+}
+
 
 @frozen
 class ClusterEvent:
@@ -134,7 +146,7 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
     `view` is the state after the batch, and `now` is the time at which it was committed.
     """
     files: dict[str, ClusterEvent | None] = {}
-    volumes: list[ClusterEvent] = []
+    later: list[ClusterEvent] = []
     for change in changes:
         match change.object:
             case Task():
@@ -149,17 +161,19 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
                     EventSubject.NETWORK, change, network.id, network.name, now, born_at=network.created_at
                 )
             case Volume():
-                volumes += _build_volume_events(view, change, now)
+                later += _build_volume_events(view, change, now)
             case Alert() as alert if change.after is not None:  # the removal of an old alert is no event
                 yield evolve(_build_alert_event(AlertTransition(alert, alert.is_firing)), index=alert.version)
+            case Release():
+                later += _build_release_events(view, change, now)
             case Cluster() as cluster:
                 yield from _build_cluster_events(cluster, change, now)
             case ClusterFile() as file if file.created_at != NEVER:  # other records only guard a transaction
                 files[f"{file.kind}/{file.name}/{file.first_at}"] = _build_file_event(view, file, change, now)
     yield from filter(None, files.values())
-    # Managers running an earlier release emit no volume events. Yielding these last keeps all other events at the same
-    # positions on both releases.
-    yield from volumes
+    # Managers running an earlier release emit no volume or release events. Yielding these last keeps all other events
+    # at the same positions on both releases.
+    yield from later
 
 
 def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> Iterator[ClusterEvent]:
@@ -355,6 +369,31 @@ def _build_node_events(view: StoreView, node: Node, change: Event, now: Instant)
         text=text,
         attributes=attributes,
         born_at=node.created_at,
+    )
+
+
+def _build_release_events(view: StoreView, change: Event, now: Instant) -> Iterator[ClusterEvent]:
+    """Yield an event when a deploy or rollback starts, enters another phase, or ends."""
+    release = change.after
+    if not isinstance(release, Release) or release.kind not in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK):
+        return
+    is_new = change.before is None
+    action = EventAction.UPDATE if release.is_running and not is_new else RELEASE_ACTIONS[release.result]
+    status = release.kind if is_new else f"phase {release.phase}" if release.is_running else release.result
+    text = ": ".join(filter(None, (f"release {release.number}", status, release.message if is_new else release.error)))
+    attributes = {"release": str(release.number), "phase": release.phase.value, "result": release.result.value}
+    by = format_author_name(view, release.author) if is_new else MANAGERS_AUTHOR
+    yield ClusterEvent(
+        EventSubject.RELEASE,
+        action,
+        release.id,
+        release.stack,
+        now,
+        by,
+        text,
+        attributes,
+        release.created_at,
+        release.version,
     )
 
 

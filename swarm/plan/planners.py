@@ -17,6 +17,7 @@ from swarm.plan.scheduler.stranded_sidecars import StrandedSidecarPlanner
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
+from swarm.plan.stacks.planner import ReleasesPlanner
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.migration_planner import MovesPlanner
@@ -35,6 +36,7 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     RootRotationPlanner,
     StartOrderPlanner,
     RunsPlanner,
+    ReleasesPlanner,
     VolumesPlanner,
     CsiVolumesPlanner,
     MovesPlanner,

@@ -10,8 +10,8 @@ longer needed.
   kept too.
 - A revision is deleted when its service has more revisions than the limit and no task refers to it. Revisions that the
   next one duplicates are deleted first. All revisions of a removed service are deleted along with its last tasks.
-- A version of a secret or config is deleted when a newer one exists and no revision refers to it. An old password
-  therefore lasts as long as any task or rollback that could need it.
+- A version of a secret or config is deleted when a newer one exists and no revision or release refers to it. An old
+  password therefore lasts as long as any task or rollback that could need it.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task, make_name_key
 from swarm.model.specs import ReplicatedJob
+from swarm.model.stacks import StackPart
 from swarm.model.states import FileKind, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
@@ -117,6 +118,8 @@ class Reaper:
                 return (make_node_key(node.id),)
             case Revision() as revision if after is None:
                 return [_make_file_key(use.kind, use.name) for use in revision.spec.task.files]
+            case StackPart() as part if after is None:
+                return [_make_file_key(use.kind, use.name) for use in part.list_file_versions()]
             case ClusterFile() as file if after is not None:
                 return (_make_file_key(file.kind, file.name),)
             case Cluster():
@@ -328,13 +331,13 @@ def _make_file_key(kind: FileKind, name: str) -> str:
 
 
 def _reap_file_versions(draft: _ReapDraft, key: str) -> None:
-    """Delete the old versions of a secret or config that no revision refers to.
+    """Delete the old versions of a secret or config that no revision or release refers to.
 
     Each deletion is conditional on the record version that was examined. If a revision starts using the file in the
     meantime, the store rejects the deletion, and the next call sees the new reference.
     """
     kind, _, name = key[len(_FILE_KEY_PREFIX) :].partition("/")
     for file in draft.view.files.get_versions(FileKind(kind), name)[:-1]:
-        if not draft.view.files.get_consumers(file):
+        if not draft.view.files.get_consumers(file) and not draft.view.files.is_retained(file):
             draft.files.append(Delete(Kind.FILE, file.id, file.version))
             draft.deleted += 1

@@ -20,6 +20,7 @@ from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.plan.nodes.removal import build_node_removal
+from swarm.plan.stacks.history import cancel_release
 from swarm.plan.user_logins import revoke_logins
 from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 
@@ -32,6 +33,10 @@ def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: s
     """
     assert store.cluster is not None, "a backup must contain a cluster object"
     _apply_transaction(store, mark_restored_volumes_unverified(store))
+    # The release may have gone on after the backup was taken, and must not run its jobs a second time.
+    for stack in list(store.stacks.all()):
+        if cancellation := cancel_release(store, stack.name, "the cluster was restored from a backup", now):
+            _apply_transaction(store, cancellation)
     forgotten = []
     for node in list(store.nodes()):
         if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:

@@ -18,7 +18,6 @@ from swarm.actors.control.api import prepare_service_spec
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
 from swarm.commands.services.spec import build_new_spec, build_updated_spec
-from swarm.commands.stacks.plan import merge_with_stored_spec
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec, render_service_spec
 from swarm.docker_api.object_index import ObjectIndex
 from swarm.model.changes import Create
@@ -29,6 +28,7 @@ from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.plan.requests.networks import build_network
+from swarm.plan.stacks.specs import merge_with_stored_spec
 from swarm.wire.messages.networks import CreateNetwork
 from tests.examples import examples
 from tests.plan.requests.world import NOW, World

@@ -39,6 +39,7 @@ from swarm.wire.messages.control import GetService
 from swarm.wire.messages.doctor import ExaminationProgress
 from swarm.wire.messages.rebalance import StartTaskMove
 from swarm.wire.messages.secrets import FileView
+from swarm.wire.messages.stacks import DeployResult
 from tests.released.sample_daemon import NAME, SampleDaemon
 from tests.released.schema import ROOTS, Record, Schema, check_pinned, find_breaking_changes
 from tests.released.test_released import list_commands_and_flags
@@ -105,10 +106,12 @@ stack config -f compose.yaml
 stack deploy new -f compose.yaml --resolve-image never --plan
 stack down x
 stack export x
+stack history x
 stack logs x
 stack ls
 stack ps x
 stack rm x
+stack rollback x --plan
 stack services x
 stack up new -f compose.yaml --resolve-image never --plan
 status
@@ -167,7 +170,7 @@ VALUES: dict[str, dict[Any, Any]] = {
     "drill": {(DrillReport, "is_over"): True},
     "rebalance": {StartTaskMove: [..., None]},
     "registry ls": {(FileView, "labels"): {REGISTRY_LABEL: NAME}},
-    "stack": _IN_STACK,
+    "stack": {**_IN_STACK, (DeployResult, "problems"): ()},
     # The Compose specification defines this document, and tests/commands/compose checks it key by key.
     "stack export": {
         (Service, "spec"): ServiceSpec("x_x", TaskSpec(ContainerSpec("x")), labels={STACK_LABEL: NAME}),
@@ -175,6 +178,7 @@ VALUES: dict[str, dict[Any, Any]] = {
     "svc runs": {(ServiceSpec, "mode"): ReplicatedJob()},
     "svc scale": {(ServiceSpec, "mode"): Replicated()},
     "svc update": {GetService: [_PLAIN_SERVICE]},
+    "what-if deploy": {(DeployResult, "problems"): ()},
 }
 """Values that a command needs in order to print its result, keyed by the start of its command line."""
 

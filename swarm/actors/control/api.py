@@ -30,7 +30,6 @@ from swarm.actors.control.volumes_api import VolumesApi
 from swarm.actors.control.what_if import WhatIfApi
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.executors import template
-from swarm.model.canonical_form import keep_stored_notation
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.ids import NodeId, ServiceId
@@ -44,11 +43,9 @@ from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
-from swarm.plan.requests.csi_volumes import apply_csi_volume_rules
-from swarm.plan.requests.endpoints import resolve_endpoint_mode
 from swarm.plan.requests.lookup import find_node, find_service, find_task
-from swarm.plan.requests.published_ports import assign_published_ports, resolve_publish_modes
-from swarm.plan.requests.secrets import build_version_guards, pin_file_versions
+from swarm.plan.requests.secrets import build_version_guards
+from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.what_if.service_preview import preview_service_change
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import StreamTurn, Turn
@@ -71,25 +68,8 @@ CREDENTIALS_DROPPED_WARNING = (
 def prepare_service_spec(
     view: StoreView, requested_spec: ServiceSpec, current_service: Service | None = None
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Validate and normalize a service spec. Return the spec to store, and warnings for the operator.
-
-    `current_service` is the service being updated, or None for a new service. Specs from the CLI, Compose files, the Docker
-    Engine API and imports all pass through here, and each source may express the same setting differently.
-    """
-    normalized = apply_csi_volume_rules(view, resolve_publish_modes(view, requested_spec, current_service))
-    warnings = service_requests.check_spec(
-        view,
-        normalized,
-        None if current_service is None else current_service.spec,
-        check_templates=template.validate_templates,
-    )
-    spec, endpoint_warnings = resolve_endpoint_mode(
-        view, network_requests.resolve_network_names(view, pin_file_versions(view, normalized))
-    )
-    spec = assign_published_ports(view, spec, None if current_service is None else current_service.id)
-    return spec if current_service is None else keep_stored_notation(
-        spec, current_service.spec
-    ), warnings + endpoint_warnings
+    """Validate and normalize a service spec, including its template placeholders. See `normalize_service_spec`."""
+    return normalize_service_spec(view, requested_spec, current_service, check_templates=template.validate_templates)
 
 
 def find_user(view: StoreView, author: str) -> User:

@@ -50,7 +50,12 @@ from swarm.plan.images.access import list_shared_names, make_image_name_test
 from swarm.plan.images.uploads import require_own_image_name
 from swarm.plan.ownership import resolve_user
 from swarm.plan.requests.lookup import find_service, find_task
-from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
+from swarm.plan.requests.refusals import (
+    LOGIN_REVOKED_MESSAGE,
+    refuse_requirements,
+    require_name_ownership,
+    require_stack_ownership,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     alerts,
@@ -186,7 +191,7 @@ def _check_service_owner(view: StoreView, user: User, message: Any) -> None:
 
 
 def _check_stack_owner(view: StoreView, user: User, message: Any) -> None:
-    require_name_ownership(user, getattr(message, "declaration", message).name)
+    require_stack_ownership(user, getattr(message, "declaration", message).name)
 
 
 def _check_new_service(view: StoreView, user: User, message: control.CreateService) -> None:

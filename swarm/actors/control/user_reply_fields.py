@@ -140,6 +140,7 @@ PUBLIC_EVENT_SUBJECTS = frozenset(
         EventSubject.NETWORK,
         EventSubject.CONFIG,
         EventSubject.JOB,
+        EventSubject.RELEASE,
         EventSubject.VOLUME,
     }
 )

@@ -22,6 +22,7 @@ from swarm.actors.control.cluster.tokens import TokensApi
 from swarm.actors.control.credential_usage import CredentialUsageRecorder
 from swarm.actors.control.logs.relay import LogRelay
 from swarm.actors.control.secrets.api import FilesApi
+from swarm.actors.control.stacks_api import StacksApi
 from swarm.actors.control.user_permissions import PermissionGate
 from swarm.actors.control.users import UsersApi
 from swarm.actors.identity.authority import CertificateAuthorityActor
@@ -89,6 +90,7 @@ REMOTE_ACTOR_NAMES = (
     "ca",
     "control",
     "files",
+    "stacks",
     "roots",
     "tokens",
     "people",
@@ -331,6 +333,7 @@ async def _start_actors(
     await scope.start("admission", lambda: PeerAdmission(store, listener, node.router, node.links))
     control = await scope.start("control", lambda: ControlApi(manager))
     files = await scope.start("files", lambda: FilesApi(manager))
+    stacks = await scope.start("stacks", lambda: StacksApi(manager))
     roots = await scope.start("roots", lambda: RootsApi(manager, ask))
     tokens = await scope.start("tokens", lambda: TokensApi(manager))
     credential_usage = CredentialUsageRecorder(manager)
@@ -341,7 +344,7 @@ async def _start_actors(
     relay = await scope.start("log_relay", lambda: LogRelay(manager.find_agent))
     for name, ref in zip(
         REMOTE_ACTOR_NAMES,
-        (raft, store, membership, authority, control, files, roots, tokens, users, audit, relay),
+        (raft, store, membership, authority, control, files, stacks, roots, tokens, users, audit, relay),
         strict=True,
     ):
         node.router.register(name, ref)

@@ -19,6 +19,7 @@ from swarm.model.codec.changes import decode_objects, encode_objects
 from swarm.model.codec.plain import CodecError
 from swarm.model.failures import TaskFailure
 from swarm.model.objects import ClusterFile, StoreObject
+from swarm.model.stacks import StackPart
 from swarm.model.store.tables import StoreTables
 from swarm.raft.config import SNAPSHOT_CHUNK_BYTES
 
@@ -59,6 +60,8 @@ def _split_into_snapshot_segments(objects: Sequence[StoreObject]) -> Iterator[Se
             size_bytes += len(obj.data)
         elif isinstance(obj, TaskFailure):
             size_bytes += sum(map(len, obj.output))
+        elif isinstance(obj, StackPart):
+            size_bytes += sum(len(file.data) for file in obj.content.files)
         elif isinstance(obj, AuditPage):
             size_bytes += AUDIT_PAGE_SIZE_MULTIPLIER * obj.size_bytes
         if index + 1 - start == SNAPSHOT_SEGMENT_OBJECTS_MAX or size_bytes >= SNAPSHOT_SEGMENT_TARGET_BYTES:

@@ -21,7 +21,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
 from swarm.model.ids import TaskId
 from swarm.model.objects import Node, Service
-from swarm.model.specs import UpdateConfig
+from swarm.plan.progress.filters import compute_stable_period_s
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -35,10 +35,6 @@ from swarm.wire.messages.control import (
 
 T = TypeVar("T")
 
-STABLE_PERIOD_MIN_S = 1.0
-"""The minimum number of seconds that all desired tasks must have been running before a service counts as converged,
-regardless of the service's settings. A program that fails at startup exits within this time.
-"""
 STALL_GRACE_S = 30.0
 """Seconds to keep waiting for a stalled service when no timeout was given. The grace period is needed because the
 service's dependencies may still be starting.
@@ -141,6 +137,11 @@ class ProgressDisplay:
         self._printed = self._last
         output.write_stderr(f"{line}\n")
 
+    def reset(self) -> None:
+        """Start a new progress line after `end`, leaving the last one in place."""
+        self._last = self._printed = ""
+        self._seen.clear()
+
     def end(self) -> None:
         """Finish the display with its last line."""
         if self._terminal and self._last:
@@ -171,17 +172,17 @@ def wait_for_service(context: Context, service: Service, wait: WaitOptions, is_r
         _follow_service(context, service, wait, is_removal)
     except _ServiceStalled as it:
         name = service.spec.name
-        _print_log_tail(context, it.progress.failed_task)
-        advice = "" if it.progress.failed_task else _fetch_placement_advice(context, service)
+        print_log_tail(context, it.progress.failed_task)
+        advice = "" if it.progress.failed_task else fetch_placement_advice(context, service.id)
         hint = f"the cluster keeps trying; see `swarm svc why {name}`, or wait longer with --timeout 10m"
         hint = f"to place it: {advice}\n{hint}" if advice else hint
         exit_with_error(f"{name} has not converged: {it.progress.hopeless}", ExitCode.FAILED, hint)
 
 
-def _fetch_placement_advice(context: Context, service: Service) -> str:
+def fetch_placement_advice(context: Context, name_or_id: str) -> str:
     """Return the smallest change that would let a pending task be scheduled, as `svc why` shows it, or "" if none is known."""
     try:
-        explanation = context.ask_or_raise(ExplainService(service.id), timeout_s=LOG_TAIL_TIMEOUT_S)
+        explanation = context.ask_or_raise(ExplainService(name_or_id), timeout_s=LOG_TAIL_TIMEOUT_S)
     except SwarmError:
         return ""
     return next((slot.advice for slot in explanation.slots if slot.advice), "")
@@ -197,15 +198,15 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, is_re
         request = (
             WatchService(service.id)
             if is_removal
-            else WatchService(service.id, _compute_stable_period_s(service, wait), patience_s)
+            else WatchService(service.id, compute_stable_period_s(service.spec, wait.timeout_s), patience_s)
         )
         for last in iter_progress(context, request, wait, display):
-            display.show(_format_service_progress(name, last, is_removal))
+            display.show(format_service_progress(name, last, is_removal))
             if last.removed:
                 break
             if last.failed and not is_removal:
                 display.end()
-                _print_log_tail(context, last.failed_task)
+                print_log_tail(context, last.failed_task)
                 task_error = "" if last.last_error in last.text else f"; the last task {last.last_error}"
                 exit_with_error(
                     f"{name} failed: {last.text}{task_error}", ExitCode.FAILED, _format_failure_hint(name, last)
@@ -217,9 +218,9 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, is_re
                 break
     except TimeoutError:
         display.end()
-        waited = _format_service_progress(name, last, is_removal) if last is not None else f"{name}: no status yet"
+        waited = format_service_progress(name, last, is_removal) if last is not None else f"{name}: no status yet"
         hint = f"see `swarm svc why {name}`; the cluster keeps trying"
-        _print_log_tail(context, last.failed_task if last is not None else TaskId(""))
+        print_log_tail(context, last.failed_task if last is not None else TaskId(""))
         exit_with_error(f"not converged after {wait.timeout_s:g} s: {waited}", ExitCode.NOT_CONVERGED, hint)
     except KeyboardInterrupt:
         display.end()
@@ -245,12 +246,6 @@ def _format_failure_hint(name: str, progress: ServiceProgress) -> str:
     if progress.can_return:
         hints.append(f"run `swarm svc rollback {name}` to undo the update")
     return "\n".join(hints)
-
-
-def _compute_stable_period_s(service: Service, wait: WaitOptions) -> float:
-    """Return how long tasks must have been running: the update's monitor period, but at most half of the timeout."""
-    monitor_s = (service.spec.update or UpdateConfig()).monitor_s
-    return max(STABLE_PERIOD_MIN_S, monitor_s if wait.timeout_s is None else min(monitor_s, wait.timeout_s / 2))
 
 
 def wait_for_services(context: Context, services: Sequence[Service], wait: WaitOptions) -> None:
@@ -307,7 +302,7 @@ def _is_service_failure_exit(exit_error: SystemExit) -> bool:
     return True
 
 
-def _print_log_tail(context: Context, task: TaskId) -> None:
+def print_log_tail(context: Context, task: TaskId) -> None:
     """Print the last output lines of the most recently failed task, if its node can still provide them."""
     if not task:
         return
@@ -320,7 +315,7 @@ def _print_log_tail(context: Context, task: TaskId) -> None:
         pass  # The error is still reported without them.
 
 
-def _format_service_progress(name: str, progress: ServiceProgress, is_removal: bool) -> str:
+def format_service_progress(name: str, progress: ServiceProgress, is_removal: bool) -> str:
     if is_removal:
         return ", ".join([f"{name}: {progress.text}", *progress.blocked[:2]])
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""

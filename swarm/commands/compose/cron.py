@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from attrs import evolve
-
 from swarm.commands.common import parse
 from swarm.commands.compose.values import ComposeSection, ComposeValue
 from swarm.model.cron.crontab import split_time_zone
@@ -54,14 +52,3 @@ def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
         fields["deadline"].read(parse.parse_duration_s, None),
         fields["paused"].read_bool(),
     )
-
-
-def preserve_schedule_pause(
-    stored_schedule: CronSchedule | None, desired_schedule: CronSchedule | None
-) -> CronSchedule | None:
-    """Return the desired cron schedule, marked as paused if the stored schedule is paused. A deploy never resumes a
-    schedule.
-    """
-    if stored_schedule is None or desired_schedule is None:
-        return desired_schedule
-    return evolve(desired_schedule, is_paused=desired_schedule.is_paused or stored_schedule.is_paused)

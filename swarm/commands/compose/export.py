@@ -13,6 +13,7 @@ import yaml
 
 from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits
+from swarm.model.labels import STACK_IMAGE_LABEL as STACK_IMAGE_LABEL
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, make_network_key
 from swarm.model.specs import (
@@ -42,10 +43,6 @@ from swarm.model.volumes.mounts import is_local_volume, parse_volume_group
 from swarm.model.volumes.replicas import ReplicationPolicy
 
 YamlMapping = dict[str, Any]
-
-
-STACK_IMAGE_LABEL = "com.docker.stack.image"
-"""A label that `docker stack deploy` sets itself."""
 
 
 class _OctalFileMode(int):

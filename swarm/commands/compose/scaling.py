@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import evolve
-
-from swarm.commands.common.autoscale import clamp_replicas, format_metric, parse_metric, parse_replica_bounds
+from swarm.commands.common.autoscale import format_metric, parse_metric, parse_replica_bounds
 from swarm.commands.compose.values import ComposeValue
-from swarm.model.specs import Autoscale, Replicated, ServiceSpec
+from swarm.model.specs import Autoscale, ServiceSpec
 
 AUTOSCALE_KEY = "x-autoscale"
 AT_MOST_ONE_KEY = "x-at-most-one"
@@ -26,16 +24,6 @@ def parse_autoscale(element: ComposeValue) -> Autoscale | None:
     limits = fields["replicas"].read(parse_replica_bounds, None)
     metrics = [item.read(parse_metric, None) for item in fields["metrics"].items()]
     return limits and Autoscale(*limits, tuple([metric for metric in metrics if metric is not None]))
-
-
-def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -> ServiceSpec:
-    """Return `desired_spec` with the autoscaled service's current replica count. This applies only if the file sets no
-    count, or sets the count to the autoscaling minimum.
-    """
-    rules, mode = desired_spec.autoscale, stored_spec.mode
-    if rules is None or not isinstance(mode, Replicated) or desired_spec.mode != Replicated(rules.replicas_min):
-        return desired_spec
-    return clamp_replicas(evolve(desired_spec, mode=mode))
 
 
 def export_scaling_keys(spec: ServiceSpec) -> dict[str, Any]:

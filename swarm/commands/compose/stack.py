@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from attrs import evolve, field, frozen
+from attrs import asdict, evolve, field, frozen
 
 from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK
@@ -31,35 +31,12 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, CsiVolumeSpec, Labels, Mount, ServiceSpec
+from swarm.model.stacks import ExternalObject, StackDeclaration, VolumeCopies
+from swarm.model.stacks import StackFile as StackFile
 from swarm.model.states import FileKind, MountType
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 MTU_OPTION = "com.docker.network.driver.mtu"
-
-
-@frozen
-class StackFile:
-    """A secret or config of the stack."""
-
-    kind: FileKind
-    name: str
-    data: bytes = field(repr=False)
-    labels: Labels = field(factory=dict)
-    template: str = ""
-    """The template driver. See `ClusterFile`."""
-    driver: str = ""
-    """The secret driver. See `ClusterFile`."""
-
-
-@frozen
-class ExternalObject:
-    """An object that is created outside the stack and must already exist."""
-
-    kind: str
-    """The kind of object: `network`, `secret` or `config`."""
-    name: str
-    where: str
-    """The line and key that refer to the object."""
 
 
 @frozen
@@ -81,15 +58,27 @@ class Stack:
     built: tuple[str, ...] = ()
     """The names of the services that have a `build` section."""
 
+    def to_declaration(self) -> StackDeclaration:
+        """Return the part of the stack that is sent to the cluster."""
+        copies = tuple([VolumeCopies(**asdict(request, recurse=False)) for request in self.copies])
+        return StackDeclaration(
+            self.name, self.networks, self.files, self.services, self.needs, self.left_out, copies, self.volumes
+        )
+
 
 def read_stack(
-    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read_file: FileReader
+    name: str,
+    sources: Sequence[ComposeFile],
+    environment: Mapping[str, str],
+    read_file: FileReader,
+    *,
+    reads_dotenv: bool = True,
 ) -> Stack:
     """Return the stack that the files describe. Raises `ComposeError` with all errors found."""
     wrong_name = find_name_problem(name, "stack")
     if wrong_name:
         raise ComposeError([wrong_name])
-    tree, environment, unset = load_compose_files(name, sources, environment, read_file)
+    tree, environment, unset = load_compose_files(name, sources, environment, read_file, reads_dotenv=reads_dotenv)
     findings = ComposeDiagnostics()
     top = ComposeValue(tree, "", "", findings).fields("")
     parts = _TopLevelParser(name, sources[0].directory, environment, read_file)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from swarm.commands.common import output
@@ -27,10 +27,29 @@ COMPOSE_FILE_VARIABLE = "COMPOSE_FILE"
 COMPOSE_SEPARATOR_VARIABLE = "COMPOSE_PATH_SEPARATOR"
 
 
-def load_compose_files(files: Sequence[str]) -> list[ComposeFile]:
-    """Read the Compose files. Exit with a usage error if one cannot be read."""
+def load_environment(env_files: Sequence[str]) -> dict[str, str]:
+    """Return the process's environment plus the variables of these env files. As in Docker Compose, a later file
+    overrides an earlier one, and the environment overrides all. Exit with a usage error if a file cannot be used.
+    """
+    variables: dict[str, str] = {}
+    unset: list[str] = []
+    for path in env_files:
+        try:
+            text = read_file(path).decode(errors="surrogateescape")
+            variables |= parse_env_file(text, path, {**variables, **os.environ}, unset.append)
+        except (OSError, ValueError) as error:
+            exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
+    output.warn(f"variable {name} is not set; defaulting to an empty string" for name in dict.fromkeys(unset))
+    return {**variables, **os.environ}
+
+
+def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | None = None) -> list[ComposeFile]:
+    """Read the Compose files. Exit with a usage error if one cannot be read.
+
+    `environment` replaces the process's environment and `.env` as the source of `COMPOSE_FILE`.
+    """
     sources = []
-    for file in files or _find_default_files():
+    for file in files or _find_default_files({**_read_dotenv(), **os.environ} if environment is None else environment):
         try:
             data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
@@ -45,11 +64,10 @@ def read_file(path: str) -> bytes:
     return read_at_most(path, TOTAL_CHARACTERS_MAX)
 
 
-def _find_default_files() -> list[str]:
+def _find_default_files(variables: Mapping[str, str]) -> list[str]:
     """Return the files listed in `COMPOSE_FILE`. If that variable is not set, return the default Compose file and its
     override file. Print a note unless only the default file is used.
     """
-    variables = {**_read_dotenv(), **os.environ}
     configured = variables.get(COMPOSE_FILE_VARIABLE, "")
     if configured:
         files = [file for file in configured.split(variables.get(COMPOSE_SEPARATOR_VARIABLE) or os.pathsep) if file]

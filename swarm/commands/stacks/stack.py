@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
+from swarm.commands.common.progress import WaitOptions, wait_for_service
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.files import load_compose_files as read_files
@@ -21,32 +21,21 @@ from swarm.commands.compose.source.text import ComposeError, Value
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.commands.secrets import warn_about_trailing_newline
 from swarm.commands.services.service_list import SERVICE_LISTING
-from swarm.commands.services.services import update_service_spec
 from swarm.commands.services.tasks import print_tasks
+from swarm.commands.stacks import releases
 from swarm.commands.stacks.images import ResolveImagePolicy as ResolveImagePolicy
 from swarm.commands.stacks.images import build_images, pin_images, should_build
-from swarm.commands.stacks.plan import (
-    ChangeService,
-    ClusterInventory,
-    DeployStep,
-    StepRequest,
-    build_file_updates,
-    find_deploy_errors,
-    find_empty_volume_warnings,
-    find_networks_with_outdated_labels,
-    find_obsolete_services,
-    group_by_start_order,
-    list_stack_volumes,
-    merge_with_stored_spec,
-    plan_deploy_steps,
-    summarize_stacks,
-)
-from swarm.commands.stacks.sources import load_compose_files, read_file
-from swarm.model.objects import Service
+from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
+from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file
+from swarm.commands.stacks.stepwise import StepwiseDeploy
+from swarm.model.stacks import FailurePolicy, StackDeclaration
 from swarm.model.states import FileKind
-from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWriteResult
-from swarm.wire.messages.networks import CreateNetworkResult, ListNetworks, RemoveNetworks
-from swarm.wire.messages.secrets import CreateFile, ListFiles, RemoveFiles, UpdateFile, UpdateFileResult
+from swarm.plan.stacks.steps import group_by_start_order
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.control import ListServices, ListTasks, RemoveService
+from swarm.wire.messages.networks import ListNetworks, RemoveNetworks
+from swarm.wire.messages.secrets import RemoveFiles
+from swarm.wire.messages.stacks import DeployResult, DeployStack, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes
 
 
@@ -57,6 +46,8 @@ class DeployOptions:
     resolve: ResolveImagePolicy = ResolveImagePolicy.ALWAYS
     with_auth: bool = False
     build: bool = False
+    env_files: tuple[str, ...] = ()
+    on_failure: FailurePolicy = FailurePolicy.AUTO
 
 
 # --- reading files -------------------------------------------------------------------------------------------------
@@ -68,27 +59,25 @@ def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
     raise SystemExit(int(ExitCode.USAGE))
 
 
-def _load_stack(name: str, files: Sequence[ComposeFile]) -> Stack:
+def _load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
     try:
-        stack = read_stack(name, files, os.environ, read_file)
+        stack = read_stack(name, files, environment or os.environ, read_file, reads_dotenv=environment is None)
     except ComposeError as error:
         _exit_with_compose_errors(error)
     output.warn(stack.warnings)
     return stack
 
 
-def print_config(context: Context, files: Sequence[str]) -> None:
+def print_config(context: Context, files: Sequence[str], env_files: Sequence[str] = ()) -> None:
     """Validate the files and print them as one equivalent file, with variables interpolated and anchors expanded.
 
     Its paths are absolute, so that it can be used from any directory.
     """
-    sources = load_compose_files(files)
-    stack = _load_stack("stack", sources)
-    tree = escape_variables(
-        resolve_paths(
-            read_files(STACK_NAME_PLACEHOLDER, sources, os.environ, read_file)[0], sources[0].directory, os.environ
-        )
-    )
+    environment = load_environment(env_files) if env_files else None
+    sources = load_compose_files(files, environment)
+    stack, variables = _load_stack("stack", sources, environment), environment or os.environ
+    merged = read_files(STACK_NAME_PLACEHOLDER, sources, variables, read_file, reads_dotenv=not env_files)[0]
+    tree = escape_variables(resolve_paths(merged, sources[0].directory, variables))
     context.show(
         _to_json_value(tree),
         [spec.name.removeprefix("stack_") for spec in stack.services],
@@ -103,116 +92,66 @@ def _to_json_value(value: Value) -> Any:
 
 
 # --- deploying -----------------------------------------------------------------------------------------------------
-def _fetch_inventory(context: Context) -> ClusterInventory:
-    files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
-    return ClusterInventory(context.ask(ListServices()), context.ask(ListNetworks()), tuple(files))
-
-
 def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
-    """Deploy a stack from Compose files: show the planned changes, apply them, and wait for all services to converge."""
-    sources = load_compose_files(files)
-    stack = _load_stack(name, sources)
+    """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
+    environment = load_environment(options.env_files) if options.env_files else None
+    sources = load_compose_files(files, environment)
+    stack = _load_stack(name, sources, environment)
     if options.build and should_build(context, plan=options.plan):
-        build_images(name, [file.name for file in sources])
-    inventory = _fetch_inventory(context)
-    if stack.copies or stack.volumes or list_stack_volumes(stack):
-        inventory = evolve(inventory, volumes=context.ask(ListVolumes()))
-    errors = find_deploy_errors(stack, inventory)
-    if errors:
-        for text in errors[:-1]:
-            output.note(f"error: {text}")
-        exit_with_error(errors[-1])
-    stack = pin_images(
+        build_images(name, [file.name for file in sources], environment)
+    services = [view.service for view in context.ask(ListServices())]
+    declaration = pin_images(
         context,
         stack,
-        [view.service for view in inventory.services],
+        services,
         resolve=options.resolve,
         with_auth=options.with_auth,
         build=options.build,
         plan=options.plan,
+    ).to_declaration()
+    request = DeployStack(
+        declaration, options.prune, options.plan, on_failure=options.on_failure, timeout_s=wait.timeout_s or 0.0
     )
-    previews = [
-        (update, context.ask(evolve(update, plan_only=True, leave=())))
-        for update in build_file_updates(stack, inventory)
-    ]
-    todo = list(plan_deploy_steps(stack, inventory, previews, options.prune))
-    _show_steps(context, todo)
-    for step in todo:
-        if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
-            warn_about_trailing_newline(step.request.kind, step.name, step.request.data)
-    output.warn(find_empty_volume_warnings(stack, inventory))
-    for network in find_networks_with_outdated_labels(stack, inventory):
-        output.note(f"note: network {network} keeps its original labels, because network labels cannot be changed")
-    if not options.prune:
-        for service in find_obsolete_services(stack, inventory):
-            output.note(f"note: service {service.spec.name} is no longer in the file; --prune removes it")
-    if options.plan:
-        return
-    written, removed = _apply_steps(context, todo)
-    if wait.detach:
-        return
-    wait = wait.start_timer()
-    changed = {service.id for service in written}
-    service_names = {spec.name for spec in stack.services}
-    # Also wait for unchanged services that have not converged yet, such as after an interrupted deploy.
-    unfinished = [
-        view.service
-        for view in inventory.filter_by_stack(name).services
-        if view.service.id not in changed and view.running < view.desired and view.service.spec.name in service_names
-    ]
-    wait_for_services(context, [*written, *unfinished], wait)
-    for service in removed:
-        wait_for_service(context, service, wait, is_removal=True)
+    result = releases.send_deploy(context, request)
+    if result is None:
+        result = _deploy_stepwise(context, declaration, options)
+    else:
+        _show_plan(context, declaration, result)
+    if not options.plan:
+        releases.wait_for_deploy(context, name, result, services, wait)
 
 
-def _show_steps(context: Context, steps: Sequence[DeployStep]) -> None:
-    """Print the steps before they are applied."""
-
-    def print_steps_as_text() -> None:
-        if steps:
-            output.print_table(
-                ("ACTION", "KIND", "NAME", "CHANGE"), [(step.verb, step.kind, step.name, step.text) for step in steps]
-            )
-        else:
-            output.print_lines(["nothing to change"])
-
-    documents = [{"verb": step.verb, "kind": step.kind, "name": step.name, "text": step.text} for step in steps]
-    context.show(documents, [step.name for step in steps], print_steps_as_text)
-    output.flush_stdout()
+def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
+    releases.show_plan(context, result)
+    changed = {(step.kind, step.name) for step in result.steps}
+    for file in declaration.files:
+        if (file.kind.value, file.name) in changed:
+            warn_about_trailing_newline(file.kind, file.name, file.data)
 
 
-def _apply_steps(context: Context, steps: Sequence[DeployStep]) -> tuple[list[Service], list[Service]]:
-    """Apply all deploy steps. Return two lists: the services to wait for, and the services that are being removed."""
-    written: dict[str, Service] = {}
-    removed: list[Service] = []
-    for step in steps:
-        match _send_step_request(context, step.request):
-            case ServiceWriteResult() as found:
-                output.warn(found.warnings)
-                written[found.service.id] = found.service
-            case UpdateFileResult(services=services):
-                written.update({service.id: service for service in services if service.id not in written})
-            case CreateNetworkResult(warnings=warnings):
-                output.warn(warnings)
-            case Service() as service:
-                removed.append(service)
-    return list(written.values()), removed
-
-
-def _send_step_request(context: Context, request: StepRequest) -> object:
-    """Send a step's request and return the reply."""
-    if isinstance(request, ChangeService):
-        return update_service_spec(
-            context, request.id, lambda stored: merge_with_stored_spec(stored, request.wanted, request.stale), False
+def _deploy_stepwise(context: Context, declaration: StackDeclaration, options: DeployOptions) -> DeployResult:
+    """Deploy without a release. The result lists the changed services as unfinished."""
+    if options.on_failure is FailurePolicy.ROLLBACK:
+        hint = "upgrade every manager, and the node that this command talks to; or deploy without --on-failure"
+        exit_with_error("--on-failure rollback needs releases, which this cluster does not support yet", hint=hint)
+    stepwise = StepwiseDeploy(context, declaration)
+    result = stepwise.plan(options.prune)
+    _show_plan(context, declaration, result)
+    if result.steps and not context.quiet:
+        output.note(
+            "note: a node runs an older version of swarm, so the changes are sent one by one: they are not validated "
+            "together, and `swarm stack rollback` cannot undo them"
         )
-    return context.ask(request)
+    if options.plan:
+        return result
+    return evolve(result, unfinished=(*stepwise.apply(result.steps), *result.unfinished))
 
 
 # --- reading and removing ------------------------------------------------------------------------------------------
 def list_stacks(context: Context) -> None:
     listing.show_list(
         context,
-        summarize_stacks(_fetch_inventory(context)),
+        summarize_stacks(fetch_inventory(context)),
         Listing(
             ("NAME", "SERVICES"),
             lambda stacks: [(stack.name, str(stack.services)) for stack in stacks],
@@ -224,7 +163,7 @@ def list_stacks(context: Context) -> None:
 
 def _fetch_stack_objects(context: Context, name: str) -> ClusterInventory:
     """Return the objects of a stack. Exit with an error if it has none."""
-    inventory = _fetch_inventory(context).filter_by_stack(name)
+    inventory = fetch_inventory(context).filter_by_stack(name)
     if not next(inventory.labels, None):
         exit_with_error(
             f"there is no stack {name!r}",
@@ -274,6 +213,10 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
             exit_with_error(
                 text, hint="remove those services first, or detach them from these objects with `swarm svc update`"
             )
+    # A running release would go on creating objects, so it is canceled before the objects are listed for removal.
+    if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
+        everything = fetch_inventory(context)
+        inventories = {name: everything.filter_by_stack(name) for name in inventories}
     remaining = {
         view.service.spec.name: view.service for inventory in inventories.values() for view in inventory.services
     }
@@ -295,5 +238,17 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
                 context.ask(RemoveFiles(kind, names_of_kind))
         if inventory.networks:
             context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
+    for name in inventories:
+        _remove_releases(context, name, keeps_history=False)
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
+
+
+def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> bool:
+    """Cancel the stack's running release, or delete its history. Return False if the stack has no releases."""
+    try:
+        return context.ask_or_raise(RemoveStack(name, keeps_history), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        if releases.is_unsupported(error):
+            return False
+        fail(error)

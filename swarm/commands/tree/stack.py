@@ -14,7 +14,6 @@ from swarm.commands.tree.options import (
     Follow,
     Format,
     Grep,
-    Message,
     Raw,
     Running,
     Since,
@@ -48,6 +47,18 @@ ComposeFiles = Annotated[
         ),
     ),
 ]
+EnvFiles = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--env-file",
+        metavar="FILE",
+        help="Read variables for interpolation from this file instead of .env; can be repeated",
+    ),
+]
+ReleaseMessage = Annotated[
+    str, typer.Option("--message", "-m", metavar="TEXT", help="Reason for the change, shown in the history")
+]
+PlanOnly = Annotated[bool, typer.Option("--plan", help="Show what would change, without changing anything")]
 
 
 @app.command("deploy")
@@ -58,8 +69,16 @@ def deploy(
     wait: WaitOptions,
     name: StackName,
     file: ComposeFiles = None,
-    plan: Annotated[bool, typer.Option("--plan", help="Show what would change, without changing anything")] = False,
-    message: Message = "",
+    env_file: EnvFiles = None,
+    plan: PlanOnly = False,
+    message: ReleaseMessage = "",
+    on_failure: Annotated[
+        str,
+        typer.Option(
+            "--on-failure",
+            help="Action if the release fails: rollback, pause, or auto to follow the failure_action of the failed service",
+        ),
+    ] = "auto",
     prune: Annotated[bool, typer.Option("--prune", help="Remove services that are no longer in the file")] = False,
     resolve_image: Annotated[
         str,
@@ -76,12 +95,48 @@ def deploy(
     """Deploy or update a stack from a Compose file and wait until it is running."""
     from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
     from swarm.commands.stacks import stack
+    from swarm.model.stacks import FailurePolicy
 
     if not file and name.endswith((".yaml", ".yml")):
         exit_with_usage_error(f"{name} is a file: use `swarm stack deploy -f {shlex.quote(name)} NAME`")
     resolve = parse_choice_flag("--resolve-image", stack.ResolveImagePolicy, resolve_image)
-    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build)
+    policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
+    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy)
     stack.deploy(context.copy_with_message(message), name, file or (), options, wait)
+
+
+@app.command("history")
+@pass_list_context
+def history(context: Context, name: StackName) -> None:
+    """List a stack's releases: who deployed what and when, and with which result."""
+    from swarm.commands.stacks import releases
+
+    releases.show_history(context, name, now())
+
+
+@app.command("rollback")
+@pass_context
+def rollback(
+    context: Context,
+    wait: WaitOptions,
+    name: StackName,
+    to: Annotated[
+        int | None,
+        typer.Option(
+            "--to",
+            metavar="RELEASE",
+            min=1,
+            max=2**31,
+            help="Release to restore (default: the previous successful one)",
+        ),
+    ] = None,
+    plan: PlanOnly = False,
+    message: ReleaseMessage = "",
+) -> None:
+    """Return a stack to an earlier release, without running its jobs again."""
+    from swarm.commands.stacks import releases
+
+    releases.roll_back(context.copy_with_message(message), name, to, plan, wait)
 
 
 @app.command("ls")
@@ -157,8 +212,8 @@ def export(context: Context, name: StackName) -> None:
 
 @app.command("config")
 @pass_context
-def config(context: Context, file: ComposeFiles = None) -> None:
+def config(context: Context, file: ComposeFiles = None, env_file: EnvFiles = None) -> None:
     """Validate Compose files and print the merged, interpolated result."""
     from swarm.commands.stacks import stack
 
-    stack.print_config(context, file or ())
+    stack.print_config(context, file or (), env_file or ())

@@ -72,6 +72,17 @@ class StackTable:
         release = self.get_latest_release(stack)
         return release if release is not None and release.is_running else None
 
+    def has_pending_step(self, service: Service) -> bool:
+        """Return True if the running release of the service's stack has yet to change the service."""
+        name = service.spec.labels.get(STACK_LABEL, "")
+        release = self.get_running_release(name)
+        return release is not None and any(
+            (step.kind, step.name) == ("service", service.spec.name)
+            and step.is_listed
+            and index not in self._stacks[name].applied
+            for index, step in enumerate(release.steps)
+        )
+
     def find_release(self, key: str) -> Release | None:
         """Return the release with this store key, or None."""
         stack, _, number = key.rpartition(".")

@@ -1,8 +1,9 @@
 """Decides which images the services' revisions need, and therefore which image replicas must be kept. Pure.
 
-A revision needs its image for as long as it is stored, because `swarm svc rollback --to` may return to it. Nodes ask
-before they delete an image that came from another node, and are refused if too few replicas would remain elsewhere. A
-replica counts only if its node is ready and not drained, and has not just been allowed to delete it.
+A revision needs its image for as long as it is stored, because `swarm svc rollback --to` may return to it. So does a
+stack's release. Nodes ask before they delete an image that came from another node, and are refused if too few replicas
+would remain elsewhere. A replica counts only if its node is ready and not drained, and has not just been allowed to
+delete it.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from attrs import frozen
 from swarm.model.ids import NodeId, RevisionNumber
 from swarm.model.image import is_immutable_reference, to_familiar_name
 from swarm.model.objects import Node
-from swarm.model.specs import ContainerSpec
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.stacks import Release
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.view import StoreView
 
@@ -38,6 +40,8 @@ class ImageConsumer:
     revision: RevisionNumber
     is_recent: bool
     """Whether this is the service's current or previous revision."""
+    release: int = 0
+    """The number of the stack release that needs the image, if no revision does. `revision` is 0 in that case."""
 
 
 @frozen
@@ -64,6 +68,7 @@ def normalize_image_reference(image: str) -> str:
 def filter_needed_references(view: StoreView, references: Collection[str]) -> set[str]:
     """Return the image references that a stored revision uses, including those of registry images."""
     runtimes = [revision.spec.task.runtime for service in view.services() for revision in view.revisions_of(service.id)]
+    runtimes += [spec.task.runtime for _, spec in _iter_release_specs(view)]
     return {normalize_image_reference(runtime.image) for runtime in runtimes if isinstance(runtime, ContainerSpec)} & {
         *references
     }
@@ -78,7 +83,21 @@ def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
             runtime = revision.spec.task.runtime
             if isinstance(runtime, ContainerSpec) and (digest := extract_digest(runtime.image)):
                 consumers[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
+    for release, spec in _iter_release_specs(view):
+        runtime = spec.task.runtime
+        digest = extract_digest(runtime.image) if isinstance(runtime, ContainerSpec) else ""
+        if digest and all(need.service != spec.name for need in consumers[digest]):
+            consumers[digest].append(ImageConsumer(spec.name, RevisionNumber(0), release.is_running, release.number))
     return consumers
+
+
+def _iter_release_specs(view: StoreView) -> Iterator[tuple[Release, ServiceSpec]]:
+    """Yield each spec that a running release will deploy or that a stack rollback may restore, with its newest release."""
+    for stack in view.stacks.all():
+        releases = {id: release for release in view.stacks.list_releases(stack.name) for id in release.parts}
+        for part in reversed([*view.stacks.list_parts(stack.name)]):
+            if part.id in releases:
+                yield from ((releases[part.id], spec) for spec in part.content.services)
 
 
 def find_image_replicas(view: StoreView) -> dict[str, list[Node]]:

@@ -27,8 +27,12 @@ class ClusterImage:
         """The services that need the image, each with its revisions, newest first, such as `web 3, 2`."""
         revisions: dict[str, list[int]] = defaultdict(list)
         for need in self.needs:
-            revisions[need.service].append(need.revision)
-        return tuple([f"{name} {', '.join(map(str, sorted(of, reverse=True)))}" for name, of in revisions.items()])
+            if not need.release:
+                revisions[need.service].append(need.revision)
+        releases = [f"{need.service} in release {need.release}" for need in self.needs if need.release]
+        return tuple(
+            [f"{name} {', '.join(map(str, sorted(of, reverse=True)))}" for name, of in revisions.items()] + releases
+        )
 
 
 def list_cluster_images(view: StoreView) -> list[ClusterImage]:

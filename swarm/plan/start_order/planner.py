@@ -230,6 +230,8 @@ def _propagate_dependency_update(view: StoreView, service: Service, now: Instant
         return ()
     if spec.schedule is not None or service.is_dormant:
         return ()  # the job's next run gets new tasks anyway
+    if any(needed.is_followed for needed in spec.after) and view.stacks.has_pending_step(service):
+        return ()  # a restart now would run the old version once more, just before the release replaces it
     for needed in spec.after:
         other = view.get_service_by_name(needed.service) if needed.is_followed else None
         status = None if other is None else other.update_status

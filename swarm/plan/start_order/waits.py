@@ -184,6 +184,8 @@ class DependencyChecker:
         name = service.spec.name
         if not is_job(service.spec):
             return StartBlocker(f"{name}: the service is not a job, so it never completes")
+        if service.is_run_waived:
+            return None
         run = evaluate_run(self.view, service)
         # The run record shows what the tasks cannot: that the run gave up on a node, or completed on nodes that were
         # since removed.

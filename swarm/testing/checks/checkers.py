@@ -460,6 +460,9 @@ _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.DRIVER_VOLUME: lambda view, id: view.volumes.of_drivers.get_by_name(id),
     Kind.ALERT: lambda view, id: view.alerts.get(id),
     Kind.WEBHOOK: lambda view, id: view.alerts.get_webhook(id),
+    Kind.STACK: lambda view, id: view.stacks.get(id),
+    Kind.RELEASE: lambda view, id: view.stacks.find_release(id),
+    Kind.STACK_PART: lambda view, id: view.stacks.get_part(id),
     Kind.AUDIT: lambda view, id: next((page for page in view.audit.list_pages() if page.id == id), None),
 }
 """The lookup function for each object kind. The `StoreView` argument is typed as Any because each kind has its own ID type.

@@ -5,14 +5,22 @@ A declaration may contain the content of secrets. No reply does.
 
 from __future__ import annotations
 
-from attrs import frozen
+from typing import Any
 
-from swarm.model.stacks import FailurePolicy, Release, StackDeclaration
+from attrs import asdict, frozen
+
+from swarm.model.objects import Service
+from swarm.model.stacks import FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
 from swarm.plan.stacks.reports import DeployResult as DeployResult
 from swarm.plan.stacks.reports import ReleaseProgress as ReleaseProgress
 from swarm.plan.stacks.reports import StackProblem as StackProblem
 from swarm.plan.stacks.reports import StepProgress as StepProgress
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.messages.control import CreateService, RemoveService, UpdateService
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.networks import CreateNetwork
+from swarm.wire.messages.secrets import CreateFile, UpdateFile
+from swarm.wire.messages.volumes import SetVolumeReplication
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
@@ -97,3 +105,28 @@ class WatchRelease(Subscribe[ReleaseProgress]):
 
     name: str
     number: int
+
+
+def build_step_request(
+    step: ReleaseStep, declaration: StackDeclaration, service: Service | None
+) -> Request[Any] | None:
+    """Return the single request that a step stands for, or None if it needs none of its own. `service` is the stored
+    service with the step's name.
+    """
+    name, is_new = step.name, step.verb is StepVerb.CREATE
+    if not step.is_listed:
+        return None
+    if step.kind == "network":
+        return CreateNetwork.from_spec(next(network for network in declaration.networks if network.name == name))
+    if step.kind == "volume" and is_new:
+        return CreateCsiVolume(next(volume for volume in declaration.volumes if volume.name == name))
+    if step.kind == "volume":
+        return SetVolumeReplication(**asdict(next(rule for rule in declaration.copies if rule.name == name)))
+    if step.kind != "service":
+        file = next(file for file in declaration.files if (file.kind.value, file.name) == (step.kind, name))
+        request_type = CreateFile if is_new else UpdateFile
+        return request_type(file.kind, name, file.data, file.labels, template=file.template, driver=file.driver)
+    if step.verb is StepVerb.REMOVE:
+        return None if service is None else RemoveService(service.id)
+    spec = next(spec for spec in declaration.services if spec.name == name)
+    return CreateService(spec) if is_new or service is None else UpdateService(service.id, service.version, spec)

@@ -7,12 +7,15 @@ from attrs import evolve
 
 from swarm.commands.compose.export import build_compose_file
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.stacks.plan import ClusterInventory, merge_with_stored_spec, plan_deploy_steps
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount
 from swarm.model.states import MountType, VolumeScope, VolumeSharing
 from swarm.model.volumes.csi import CsiVolume
+from swarm.plan.stacks.inventory import Inventory
+from swarm.plan.stacks.specs import merge_with_stored_spec
+from swarm.plan.stacks.steps import plan_steps
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.stacks import build_step_request
 from swarm.wire.messages.volumes import VolumeView
 from tests.commands.compose.test_order import stack_of
 
@@ -31,10 +34,14 @@ def test_cluster_spec_creates_csi_volume_only_once(mount: str) -> None:
     assert [evolve(one, labels={}) for one in stack.volumes] == [wanted]
     runtime = stack.services[0].task.runtime
     assert isinstance(runtime, ContainerSpec) and runtime.mounts == (Mount("/d", "s_data", MountType.CLUSTER),)
-    made = [step.request for step in plan_deploy_steps(stack, ClusterInventory(), (), False) if step.kind == "volume"]
+    made = [
+        build_step_request(step, stack.to_declaration(), None)
+        for step in plan_steps(stack.to_declaration(), Inventory(), prune=False)
+        if step.kind == "volume"
+    ]
     assert made == [CreateCsiVolume(stack.volumes[0])]
-    there = ClusterInventory(volumes=(VolumeView(Volume("s_data"), made=CsiVolume("1", wanted)),))
-    assert not [step for step in plan_deploy_steps(stack, there, (), False) if step.kind == "volume"]
+    there = Inventory(volumes=(VolumeView(Volume("s_data"), made=CsiVolume("1", wanted)),))
+    assert not [step for step in plan_steps(stack.to_declaration(), there, prune=False) if step.kind == "volume"]
 
 
 def test_at_most_one_set_by_cluster_is_not_a_change() -> None:

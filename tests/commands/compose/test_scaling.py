@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.scaling import export_scaling_keys, keep_current_replicas
+from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.commands.compose.source.text import ComposeError
 from swarm.model.specs import Autoscale, Global, MetricKind, Replicated, ScaleMetric
+from swarm.plan.stacks.specs import keep_current_replicas
 from tests.commands.compose.test_order import spec_of, stack_of
 
 CPU = ScaleMetric(MetricKind.CPU, 70)

@@ -6,9 +6,11 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.stacks.plan import ClusterInventory, plan_deploy_steps
 from swarm.model.objects import Volume
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
+from swarm.plan.stacks.inventory import Inventory
+from swarm.plan.stacks.steps import plan_steps
+from swarm.wire.messages.stacks import build_step_request
 from swarm.wire.messages.volumes import SetVolumeReplication, VolumeView
 from tests.commands.compose.test_order import stack_of
 
@@ -22,13 +24,17 @@ def test_x_copies_sets_the_replication_rule() -> None:
     wanted = SetVolumeReplication("s_data", 2, 3600, may_create=True)
     assert stack.copies == (wanted,)
     assert [
-        step.request for step in plan_deploy_steps(stack, ClusterInventory(), (), False) if step.kind == "volume"
+        build_step_request(step, stack.to_declaration(), None)
+        for step in plan_steps(stack.to_declaration(), Inventory(), prune=False)
+        if step.kind == "volume"
     ] == [wanted]
     stored = Volume("s_data", copies=ReplicationState(ReplicationPolicy(2, 3600)))
-    there = ClusterInventory(volumes=(VolumeView(stored),))
-    assert not [step for step in plan_deploy_steps(stack, there, (), False) if step.kind == "volume"]
+    there = Inventory(volumes=(VolumeView(stored),))
+    assert not [step for step in plan_steps(stack.to_declaration(), there, prune=False) if step.kind == "volume"]
     shorter = evolve(there, volumes=(VolumeView(evolve(stored, copies=ReplicationState(ReplicationPolicy(2, 60)))),))
-    assert [step.verb for step in plan_deploy_steps(stack, shorter, (), False) if step.kind == "volume"] == ["update"]
+    assert [
+        step.verb for step in plan_steps(stack.to_declaration(), shorter, prune=False) if step.kind == "volume"
+    ] == ["update"]
 
 
 def test_omitted_replication_settings_are_left_unchanged() -> None:
@@ -61,8 +67,10 @@ def test_automatic_failover_requires_at_most_one() -> None:
 def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> None:
     stack = stack_of(db("{x-copies: {on_loss: wait}}"))
     stored = Volume("s_data", copies=ReplicationState(ReplicationPolicy(1, 300, FailoverPolicy.COPY)))
-    present = ClusterInventory((), (), (), (VolumeView(stored),))
-    assert [step.kind for step in plan_deploy_steps(stack, present, (), False) if step.kind != "network"] == [
+    present = Inventory((), (), (), (VolumeView(stored),))
+    assert [
+        step.kind for step in plan_steps(stack.to_declaration(), present, prune=False) if step.kind != "network"
+    ] == [
         "volume",
         "service",
     ]
@@ -78,10 +86,10 @@ def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> 
     ],
 )
 def test_the_plan_shows_a_changed_max_age(key: str, changes: list[str]) -> None:
-    present = ClusterInventory(
+    present = Inventory(
         volumes=(VolumeView(Volume("s_data", copies=ReplicationState(ReplicationPolicy(1, max_age_s=7200)))),)
     )
-    todo = plan_deploy_steps(stack_of(db(f"{{x-copies: {{{key}}}}}")), present, (), False)
+    todo = plan_steps(stack_of(db(f"{{x-copies: {{{key}}}}}")).to_declaration(), present, prune=False)
     assert [step.text for step in todo if step.kind == "volume"] == changes
 
 

@@ -22,6 +22,7 @@ from swarm.model.objects import Network, Service, UpdateStatus, Volume, VolumePr
 from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     CreateService,
     GetService,
@@ -43,6 +44,7 @@ from swarm.wire.messages.secrets import (
     UpdateFile,
     UpdateFileResult,
 )
+from swarm.wire.messages.stacks import DeployStack, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 FILE = """
@@ -58,7 +60,7 @@ WEB = "services: {web: {image: nginx}}\n"
 
 @frozen
 class Cluster(Context):
-    """A fake leader that stores the objects it is sent. Every service converges immediately."""
+    """A fake leader from before releases that stores the objects it is sent. Every service converges immediately."""
 
     services: dict[str, Service] = field(factory=dict)
     networks: dict[str, Network] = field(factory=dict)
@@ -69,6 +71,8 @@ class Cluster(Context):
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         match request:
+            case DeployStack() | RemoveStack():
+                raise SwarmError(ErrorCode.INVALID, "unknown message 'stacks.deploy' (this node runs swarm 0.1)")
             case ListServices():
                 return tuple([ServiceView(it, 1, 1) for it in self.services.values()])
             case ListVolumes():

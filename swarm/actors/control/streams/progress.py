@@ -14,11 +14,11 @@ from swarm.actors.control.slices import run_in_slices
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
-from swarm.model.ids import NodeId, TaskId, Version
+from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node, Revision, Service, Task
-from swarm.model.specs import UpdateConfig
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.requests.published_ports import describe_unserved_ports
@@ -38,21 +38,6 @@ IDLE_TO_WORK_RATIO = 9
 """The pause after each progress check, as a multiple of the time the check took.
 
 A client that waits for a service with 100,000 tasks must not keep the leader busy.
-"""
-STABLE_PERIOD_AFTER_FAILURE_S = UpdateConfig().monitor_s
-"""Seconds that a service's tasks must stay up after a task failure before the service is considered converged.
-
-Without this period, a service whose task crashes after two seconds would be considered converged.
-"""
-STABLE_PERIOD_GROWTH_FACTOR = 1.5
-"""The factor by which a replacement task must outlast the failed task before the service counts as converged.
-
-Without this, a task that always crashes just after the stability period would count as converged.
-"""
-TASK_REJECTION_GRACE_S = 5.0
-"""Seconds for which nodes must keep rejecting a task before the service is reported as stalled.
-
-The period is short because a rejection resolves by itself only if its cause is a brief registry outage.
 """
 RECHECK_INTERVAL_S = 0.25
 """Seconds between checks of state that changes with time alone, such as an update's monitor period."""
@@ -95,76 +80,6 @@ async def follow_service(
         return hold.evaluate(stall_grace.evaluate(evolve(progress, notes=notes), now_s), now_s, steady_s)
 
     await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.removed)
-
-
-class StableConvergenceFilter:
-    """A progress filter that reports a service as converged only after its tasks have stayed up for a stability period.
-    Completed jobs and stopped services are reported as converged immediately.
-
-    The stability period starts when the newest task started. Tasks that an update has already monitored, or that remain
-    after scaling down, are therefore not watched again. If a task fails during the wait, its replacements must stay up
-    for an update's default monitor period, and clearly longer than the failed task did.
-    """
-
-    def __init__(self, stable_period_s: float) -> None:
-        self._stable_period_s = stable_period_s
-        self._since: float | None = None
-        self._last_uptime_s = 0.0
-        """Seconds that all tasks stayed up during the service's previous period of convergence."""
-        self._known_failed_task: TaskId | None = None
-        """The most recent task that had already failed when the client started waiting."""
-
-    def evaluate(self, progress: ServiceProgress, now_s: float, steady_s: float = 0.0) -> ServiceProgress:
-        """Return the progress to report. `now_s` is the current monotonic time. `steady_s` is the number of seconds for
-        which all tasks have been running.
-        """
-        if self._since is not None and not progress.converged:
-            self._last_uptime_s = now_s - self._since
-        if self._known_failed_task is None:
-            self._known_failed_task = progress.failed_task
-        elif progress.failed_task != self._known_failed_task and self._stable_period_s:
-            self._stable_period_s = max(
-                self._stable_period_s, STABLE_PERIOD_AFTER_FAILURE_S, STABLE_PERIOD_GROWTH_FACTOR * self._last_uptime_s
-            )
-        if not progress.converged:
-            self._since = None
-            return progress
-        if progress.mode.endswith("-job") or not progress.desired:
-            return progress  # nothing is running that could still fail
-        if self._since is None:
-            self._since = now_s
-        left_s = self._stable_period_s - max(now_s - self._since, steady_s)
-        if left_s <= 0:
-            return progress
-        tasks_are = "the task is" if progress.desired == 1 else "the tasks are"
-        text = (
-            f"{progress.running} of {progress.desired} running; waiting {math.ceil(left_s)} s to verify that "
-            f"{tasks_are} stable"
-        )
-        return evolve(progress, converged=False, text=text)
-
-
-class StallGracePeriod:
-    """A filter that reports a service as stalled (`hopeless`) only after a grace period of `grace_s` seconds.
-
-    A stall is never reported while all tasks are running, since they may stay up. If nodes reject the tasks, the
-    shorter `TASK_REJECTION_GRACE_S` applies, because nothing can start in the meantime.
-    """
-
-    def __init__(self, grace_s: float) -> None:
-        self._grace_s = grace_s
-        self._since: float | None = None
-
-    def evaluate(self, progress: ServiceProgress, now_s: float) -> ServiceProgress:
-        """Return the progress to report, with `hopeless` cleared during the grace period. `now_s` is monotonic time."""
-        if not progress.hopeless:
-            self._since = None
-            return progress
-        if self._since is None:
-            self._since = now_s
-        patience_s = min(self._grace_s, TASK_REJECTION_GRACE_S) if progress.is_refused else self._grace_s
-        is_over = patience_s > 0 and now_s - self._since >= patience_s
-        return progress if is_over and not progress.converged else evolve(progress, hopeless="")
 
 
 async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainProgress]) -> None:

@@ -39,16 +39,24 @@ class ComposeFile:
 
 
 def load_compose_files(
-    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read_file: FileReader
+    name: str,
+    sources: Sequence[ComposeFile],
+    environment: Mapping[str, str],
+    read_file: FileReader,
+    *,
+    reads_dotenv: bool = True,
 ) -> tuple[Value, Mapping[str, str], list[str]]:
     """Load the files of the stack `name`, and return the merged tree, the variables and the warnings. Raises
     `ComposeError`.
+
+    `reads_dotenv` is false if `environment` already includes env files that replace the default one.
     """
     problems: list[str] = []
     unset: dict[str, None] = {}
     loader = _ComposeLoader(read_file, problems, unset)
     environment = {**environment, PROJECT_NAME_VARIABLE: name}
-    environment = loader.load_env_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
+    if reads_dotenv:
+        environment = loader.load_env_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
     tree: Value = None
     for source in sources:
         tree = loader.merge_file(tree, source, environment, ())

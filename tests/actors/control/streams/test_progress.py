@@ -11,9 +11,6 @@ from attrs import evolve
 from swarm.actors.control.cluster.cluster_api import send_backup
 from swarm.actors.control.streams.progress import (
     RECHECK_INTERVAL_S,
-    STABLE_PERIOD_AFTER_FAILURE_S,
-    StableConvergenceFilter,
-    StallGracePeriod,
     follow_drain,
     follow_service,
 )
@@ -24,6 +21,7 @@ from swarm.model.objects import Cluster, TaskStatus
 from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
+from swarm.plan.progress.filters import STABLE_PERIOD_AFTER_FAILURE_S, StableConvergenceFilter, StallGracePeriod
 from swarm.ports.clock import SystemClock
 from swarm.runtime import LocalRef, SwarmError, Turn, handles, open_scope
 from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor

@@ -1,0 +1,252 @@
+"""The `stacks` actor: validates deploys and rollbacks, starts their releases, and reports on them.
+
+`plan/stacks/validation.py` decides, and the `releases` planner carries a release out. This module supplies the checks
+that live in higher layers, and commits.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+
+import trio
+from attrs import define, evolve, field
+
+from swarm.actors.context import ManagerContext
+from swarm.actors.control.api import find_user
+from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
+from swarm.actors.control.slices import run_in_slices
+from swarm.actors.control.streams.progress import stream_progress
+from swarm.actors.control.user_permissions import authorize_message
+from swarm.actors.control.user_replies import restore_hidden_fields
+from swarm.actors.store.messages import ProposeChanges
+from swarm.executors import template
+from swarm.model.changes import Create, Kind, Transaction
+from swarm.model.events import Event
+from swarm.model.objects import Service
+from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import Release, ReleaseKind, ReleaseStep, Stack, StackDeclaration, StackPart
+from swarm.model.store.node_names import format_author_name
+from swarm.model.store.store import Store
+from swarm.model.store.view import StoreView
+from swarm.model.users import UserRole
+from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
+from swarm.plan.slices import Slices
+from swarm.plan.stacks import history, validation
+from swarm.plan.stacks.declarations import STACK_BYTES_MAX, STACK_OBJECTS_MAX, join_fragments, measure_declaration
+from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus
+from swarm.plan.stacks.progress import build_release_progress
+from swarm.plan.stacks.rollback import make_missing_stack_error
+from swarm.runtime.actor import handles
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.ref import Sink
+from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages import stacks as api
+
+UPLOADS_MAX = 4
+"""The maximum number of large declarations that are held in memory. Each author may have one at a time."""
+UPLOAD_TTL_S = 60.0
+"""Seconds without a further fragment after which an upload is abandoned."""
+RELEASE_TIMEOUT_MAX_S = 7 * 86400.0
+"""The longest time for which a release waits for a stalled service."""
+
+
+@define
+class _Upload:
+    """The fragments of a large declaration that have arrived."""
+
+    id: str
+    expires_at: float = 0.0
+    fragments: list[StackDeclaration] = field(factory=list)
+    size_bytes: int = 0
+
+
+class StacksApi(OperatorApiActor):
+    """The stack API actor. Handles the messages in `swarm/wire/messages/stacks.py`."""
+
+    def __init__(self, manager: ManagerContext) -> None:
+        super().__init__(manager)
+        self._uploads: dict[str, _Upload] = {}
+        """The uploads by author and stack."""
+
+    # --- deploy and rollback ---------------------------------------------------------------------------------------
+    @handles(api.DeployStack)
+    def deploy(self, request: api.DeployStack, turn: Turn[api.DeployResult]) -> None:
+        author, declaration = self._get_author(turn), request.declaration
+        if request.upload:
+            fragments = self._extend_upload(author, request.upload, declaration).fragments
+            del self._uploads[f"{author} {declaration.name}"]
+            declaration = join_fragments(declaration.name, fragments)
+        checks = validation.RequestChecks(
+            template.validate_templates, partial(self._restore_hidden_fields, author), partial(_authorize_step, author)
+        )
+
+        def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
+            return validation.propose_deploy(scratch, draft, declaration, request.prune, checks, self._manager.entropy)
+
+        draft = Release(declaration.name, 0, ReleaseKind.DEPLOY, author, on_failure=request.on_failure)
+        self.answer_in_job(turn, self._start_release, draft, request, propose)
+
+    @handles(api.RollbackStack)
+    def roll_back(self, request: api.RollbackStack, turn: Turn[api.DeployResult]) -> None:
+        def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
+            return validation.propose_rollback(scratch, draft, request.to_release, self._manager.entropy)
+
+        draft = Release(request.name, 0, ReleaseKind.ROLLBACK, self._get_author(turn))
+        self.answer_in_job(turn, self._start_release, draft, request, propose)
+
+    def _restore_hidden_fields(self, author: str, spec: ServiceSpec, service: Service) -> ServiceSpec:
+        view = self._local_view()
+        earlier = (revision.spec for revision in view.revisions_of(service.id))
+        return restore_hidden_fields(find_user(view, author), spec, service.spec, earlier)
+
+    async def _start_release(
+        self,
+        draft: Release,
+        request: api.DeployStack | api.RollbackStack,
+        propose: Callable[[Store, Release], Slices[validation.Proposal]],
+    ) -> api.DeployResult:
+        """Validate a request and commit its release. Start over if the stack's history changes in between."""
+        if math.isnan(request.timeout_s) or request.timeout_s < 0:
+            raise SwarmError(ErrorCode.INVALID, "the timeout must not be negative")
+        name, ids = draft.stack, self._manager.entropy
+        draft = evolve(draft, message=request.message, timeout_s=min(request.timeout_s, RELEASE_TIMEOUT_MAX_S))
+        for _ in range(WRITE_ATTEMPTS_MAX):
+            view, now = await self._read_latest_view(), self._clock.now()
+            check_manager_versions(view, (Create(Stack(name)),))
+            seen = view.stacks.get_latest_release(name)
+            scratch = await run_in_slices(validation.copy_store(view, name, draft.author))
+            proposal = await run_in_slices(propose(scratch, evolve(draft, created_at=now)))
+            if request.plan_only:
+                return evolve(proposal.result, release=0)
+            view = self._local_view()
+            if view.stacks.get_latest_release(name) != seen:
+                continue
+            if proposal.release is None:
+                return proposal.result
+            if entry := validation.catch_up_history(view, name, draft.kind, now, ids):
+                await self._commit_unaudited(entry)
+            elif await self._commit_staged(validation.start_release(view, proposal, ids)):
+                return proposal.result
+        raise SwarmError(ErrorCode.OUT_OF_DATE, f"stack {name} keeps being changed by others; try again later")
+
+    async def _commit_staged(self, transactions: tuple[Transaction, ...]) -> bool:
+        """Commit the staged parts and then the switch. Return False if the stack has changed in the meantime."""
+        *staged, switch = transactions
+        if await self._commit_unaudited(tuple(staged)) and await self._commit(switch) is None:
+            return True
+        parts = [change.object for (change,) in staged if isinstance(change, Create)]
+        if deletions := history.delete_parts(part.id for part in parts if isinstance(part, StackPart)):
+            await self._commit_unaudited((deletions,))
+        return False
+
+    async def _commit_unaudited(self, transactions: tuple[Transaction, ...]) -> bool:
+        """Commit bookkeeping that the request's audit record does not describe. Return True if all of it was applied."""
+        results = await self._store.ask(ProposeChanges(transactions, audit=None), timeout_s=COMMIT_TIMEOUT_S)
+        return find_commit_error(results) is None
+
+    # --- large declarations ----------------------------------------------------------------------------------------
+    @handles(api.UploadStackFragment)
+    def upload(self, request: api.UploadStackFragment, turn: Turn[str]) -> str:
+        author, name = self._get_author(turn), request.declaration.name
+        id = request.upload or self._manager.entropy.new()
+        if not request.upload:
+            self._drop_expired_uploads()
+            key = f"{author} {name}"
+            is_own = [other.startswith(f"{author} ") for other in self._uploads if other != key]
+            if len(is_own) >= UPLOADS_MAX or sum(is_own) >= UPLOADS_MAX // 2:
+                text = "too many large stacks are being deployed at once; try again in a minute"
+                raise SwarmError(ErrorCode.UNAVAILABLE, text)
+            self._uploads[key] = _Upload(id)
+            self.call_later(UPLOAD_TTL_S, self._drop_expired_uploads)
+        return self._extend_upload(author, id, request.declaration).id
+
+    def _extend_upload(self, author: str, id: str, fragment: StackDeclaration) -> _Upload:
+        key = f"{author} {fragment.name}"
+        upload = self._uploads.get(key)
+        if upload is None or upload.id != id:
+            text = f"the upload of stack {fragment.name} was interrupted by a leader change or by another deploy"
+            raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "nothing was changed; deploy again"})
+        upload.fragments.append(fragment)
+        upload.size_bytes += measure_declaration(fragment)
+        upload.expires_at = trio.current_time() + UPLOAD_TTL_S
+        if upload.size_bytes > STACK_BYTES_MAX or len(upload.fragments) > STACK_OBJECTS_MAX:
+            del self._uploads[key]
+            text = (
+                f"stack {fragment.name} is larger than {STACK_BYTES_MAX >> 20} MiB, including its secrets and configs"
+            )
+            raise SwarmError(
+                ErrorCode.INVALID, text, {"hint": "create large configs separately, and mark them external"}
+            )
+        return upload
+
+    def _drop_expired_uploads(self) -> None:
+        now = trio.current_time()
+        self._uploads = {key: upload for key, upload in self._uploads.items() if upload.expires_at > now}
+
+    # --- removal and history ---------------------------------------------------------------------------------------
+    @handles(api.RemoveStack)
+    def remove(self, request: api.RemoveStack, turn: Turn[bool]) -> None:
+        def decide(view: StoreView) -> tuple[bool, Transaction]:
+            exists = view.stacks.get_latest_release(request.name) is not None
+            if request.keeps_history:
+                return exists, history.cancel_release(view, request.name, "the stack was removed", self._clock.now())
+            return exists, history.delete_stack(view, request.name)
+
+        self._write_and_return(turn, decide)
+
+    @handles(api.ListReleases)
+    def list_releases(self, request: api.ListReleases, turn: Turn[tuple[api.ReleaseView, ...]]) -> None:
+        def build_reply(view: StoreView) -> tuple[api.ReleaseView, ...]:
+            unrecorded = history.find_unrecorded_entry(view, request.name, self._clock.now())
+            releases = [*view.stacks.list_releases(request.name), *filter(None, [unrecorded])]
+            if not releases:
+                raise make_missing_stack_error(request.name)
+            return tuple(
+                [
+                    api.ReleaseView(
+                        evolve(release, parts=()), release.author and format_author_name(view, release.author)
+                    )
+                    for release in reversed(releases)
+                ]
+            )
+
+        self._serve_read(turn, False, build_reply)
+
+    @handles(api.WatchRelease)
+    def watch_release(self, request: api.WatchRelease, turn: StreamTurn[api.ReleaseProgress]) -> None:
+        self._stream_in_job(turn, self._follow_release, request, turn.sink)
+
+    async def _follow_release(self, request: api.WatchRelease, sink: Sink[api.ReleaseProgress]) -> None:
+        monitor = ReleaseMonitor()
+
+        def is_relevant(event: Event) -> bool:
+            return event.kind in (Kind.STACK, Kind.RELEASE)  # everything else is picked up by the periodic check
+
+        async def describe(view: StoreView) -> api.ReleaseProgress:
+            monitor.mark_changed()
+            while True:
+                stack, release = view.stacks.get(request.name), view.stacks.get_release(request.name, request.number)
+                if stack is None or release is None:
+                    raise SwarmError(
+                        ErrorCode.NOT_FOUND, f"release {request.number} of stack {request.name} no longer exists"
+                    )
+                is_latest = stack.release == release.number
+                status = monitor.poll(view, stack, release, self._clock.now()) if is_latest else ReleaseStatus()
+                if status is not None:
+                    return build_release_progress(view, release, status)
+                await trio.lowlevel.checkpoint()
+
+        await stream_progress(
+            self._store, self._clock, sink, is_relevant, describe, lambda progress: not progress.release.is_running
+        )
+
+
+def _authorize_step(author: str, view: StoreView, step: ReleaseStep, declaration: StackDeclaration) -> None:
+    """Raise DENIED unless the author may send the single request that the step stands for."""
+    user = find_user(view, author)
+    if user.access is not UserRole.ADMIN:
+        request = api.build_step_request(step, declaration, view.get_service_by_name(step.name))
+        if request is not None:
+            authorize_message(view, user, request)

@@ -1,0 +1,289 @@
+"""Starts and follows releases, and implements `swarm stack history` and `swarm stack rollback`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NoReturn
+
+from attrs import evolve
+
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
+from swarm.commands.common.listing import Listing
+from swarm.commands.common.progress import (
+    ProgressDisplay,
+    WaitOptions,
+    exit_after_interrupt,
+    fetch_placement_advice,
+    format_service_progress,
+    iter_progress,
+    print_log_tail,
+    wait_for_service,
+    wait_for_services,
+)
+from swarm.model.objects import Service
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
+from swarm.plan.stacks.declarations import batch_declaration
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.control import ListServices
+from swarm.wire.messages.stacks import (
+    DeployResult,
+    DeployStack,
+    ListReleases,
+    ReleaseProgress,
+    ReleaseView,
+    RollbackStack,
+    UploadStackFragment,
+    WatchRelease,
+)
+
+REQUEST_BYTES_MAX = 1024 * 1024
+"""The size above which a declaration is sent in several requests. A request may have 2 MiB."""
+DETACH_WAIT_S = 10.0
+"""The longest time that `--detach` waits for the leader to apply the steps that have nothing to wait for."""
+CHANGES_SHOWN_MAX = 4
+"""The number of changes that a row of the history names. `--format json` and `--no-trunc` show all of them."""
+
+
+# --- starting ------------------------------------------------------------------------------------------------------
+def send_deploy(context: Context, request: DeployStack) -> DeployResult | None:
+    """Send a deploy, in several requests if it is large. Return None if the cluster is too old to store releases."""
+    *batches, last = batch_declaration(request.declaration, REQUEST_BYTES_MAX)
+    try:
+        upload = ""
+        for batch in batches:
+            upload = context.ask_or_raise(UploadStackFragment(batch, upload), DAEMON_REQUEST_TIMEOUT_S)
+        return context.ask_or_raise(evolve(request, declaration=last, upload=upload), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        if is_unsupported(error):
+            return None
+        fail(error)
+
+
+def is_unsupported(error: SwarmError) -> bool:
+    """Return True if a request about releases failed because a node or manager runs an older version."""
+    # Older nodes report this only in the text.
+    is_unknown = error.code is ErrorCode.INVALID and error.text.startswith("unknown message 'stacks.")
+    return is_unknown or (error.code is ErrorCode.PRECONDITION and "an older version of swarm" in error.text)
+
+
+def show_plan(context: Context, result: DeployResult) -> None:
+    """Print the steps of a deploy or rollback. If it has problems, print all of them instead, and exit."""
+    if result.problems:
+        for problem in result.problems:
+            output.note(f"error: {problem.text}")
+        for hint in dict.fromkeys(problem.hint for problem in result.problems if problem.hint):
+            output.note(f"hint: {hint}")
+        raise SystemExit(int(ExitCode.FAILED))
+    steps = result.steps
+
+    def print_steps_as_text() -> None:
+        if steps:
+            rows = [(step.verb.value, step.kind, step.name, step.text) for step in steps]
+            output.print_table(("ACTION", "KIND", "NAME", "CHANGE"), rows)
+        else:
+            output.print_lines(["nothing to change"])
+
+    context.show(list(map(_to_step_document, steps)), [step.name for step in steps], print_steps_as_text)
+    output.flush_stdout()
+    output.warn(result.warnings)
+    for note in result.notes:
+        output.note(f"note: {note}")
+
+
+def _to_step_document(step: ReleaseStep) -> dict[str, str]:
+    return {"verb": step.verb.value, "kind": step.kind, "name": step.name, "text": step.text}
+
+
+def roll_back(context: Context, name: str, number: int | None, plan: bool, wait: WaitOptions) -> None:
+    """Return a stack to an earlier release, and wait until it is running."""
+    services = [view.service for view in context.ask(ListServices())]
+    result = context.ask(RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0))
+    if not result.problems and not context.quiet:
+        output.note(f"{name}: {'the rollback would restore' if plan else 'restoring'} release {result.restores}")
+    show_plan(context, result)
+    if not plan:
+        wait_for_deploy(context, name, result, services, wait)
+
+
+# --- following -----------------------------------------------------------------------------------------------------
+def wait_for_deploy(
+    context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
+) -> None:
+    """Wait for the release, if there is one, then for the unfinished services and for those that are being removed."""
+    if wait.detach:
+        if result.release:
+            _wait_for_start(context, WatchRelease(name, result.release))
+        return
+    wait = wait.start_timer()
+    if result.release:
+        _follow_release(context, WatchRelease(name, result.release), wait)
+    wait_for_services(context, result.unfinished, wait)
+    removed = {step.name for step in result.steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
+    for service in services_before:
+        if service.spec.name in removed:
+            wait_for_service(context, service, wait, is_removal=True)
+
+
+def _wait_for_start(context: Context, request: WatchRelease) -> None:
+    """Wait until the steps that need not wait are applied, so that a script's next command finds the new services."""
+    try:
+        for progress in context.stream(request, timeout_s=DETACH_WAIT_S):
+            if progress.has_started:
+                return
+    except SwarmError:
+        pass  # The release is stored, and continues regardless.
+
+
+def _follow_release(context: Context, request: WatchRelease, wait: WaitOptions) -> None:
+    """Show a release's progress until it ends. Exit with an error unless it succeeds."""
+    label, history = f"release {request.number} of {request.name}", f"swarm stack history {request.name}"
+    display, shown, converged = ProgressDisplay(wait.quiet), "", set[str]()
+    last: ReleaseProgress | None = None
+    is_rolling_back = False
+    try:
+        for last in iter_progress(context, request, wait, display):
+            if last.release.phase is ReleasePhase.ROLLBACK and not is_rolling_back:
+                display.end()
+                display.reset()
+                print_log_tail(context, last.release.failed_task)
+                output.note(f"{last.release.error}; rolling back to release {last.release.restores}")
+                is_rolling_back, converged = True, set()
+            # Each service gets a line of its own when it has converged. The first unfinished one has the progress line.
+            for step in last.services:
+                if step.progress.converged and step.name not in converged:
+                    converged.add(step.name)
+                    display.show(format_service_progress(step.name, step.progress, False))
+                    display.end()
+                    display.reset()
+            if last.release.is_running and (text := _format_release_progress(last)):
+                shown = text
+                display.show(text)
+    except TimeoutError:
+        display.end()
+        waiting = [step for step in (last.services if last else ()) if not step.progress.converged]
+        for step in waiting[:1]:
+            print_log_tail(context, step.progress.failed_task)
+        advice = f"see `swarm svc why {waiting[0].name}`" if waiting else f"see `{history}`"
+        text = f"not converged after {wait.timeout_s:g} s: {shown or f'{label} has not finished'}"
+        exit_with_error(text, ExitCode.NOT_CONVERGED, f"{advice}; the cluster keeps trying")
+    except KeyboardInterrupt:
+        display.end()
+        exit_after_interrupt(f"{label} continues", f"run `{history}` to see its result")
+    display.end()
+    assert last is not None, "a progress stream must deliver at least one report"
+    output.warn(dict.fromkeys(note for step in last.services for note in step.progress.notes))
+    if last.release.result is not ReleaseResult.SUCCEEDED:
+        _exit_with_release_error(context, last)
+
+
+def _format_release_progress(progress: ReleaseProgress) -> str:
+    waiting = [step for step in progress.services if not step.progress.converged]
+    if progress.text or not waiting:
+        return progress.text and f"{progress.release.stack}: {progress.text}"
+    others = f" (and {output.format_count(len(waiting) - 1, 'more service')})" if len(waiting) > 1 else ""
+    return format_service_progress(waiting[0].name, waiting[0].progress, False) + others
+
+
+def _exit_with_release_error(context: Context, progress: ReleaseProgress) -> NoReturn:
+    release = progress.release
+    name, service = release.stack, release.failed_service
+    label = f"release {release.number} of {name}"
+    if release.result is ReleaseResult.SUPERSEDED:
+        exit_with_error(f"{label} was superseded by a later deploy", hint=f"see `swarm stack history {name}`")
+    if release.result is ReleaseResult.CANCELED:
+        exit_with_error(f"{label} was canceled: {release.error}")
+    if release.result is ReleaseResult.ROLLED_BACK:
+        exit_with_error(release.error, hint=f"{label} was rolled back; the stack runs release {release.restores} again")
+    if release.phase is not ReleasePhase.ROLLBACK:
+        print_log_tail(context, release.failed_task)
+    hints = []
+    if any(step.name == service and not step.progress.failed for step in progress.services):
+        if advice := "" if release.failed_task else fetch_placement_advice(context, service):
+            hints.append(f"to place it: {advice}")
+        hints.append(f"the cluster keeps trying; see `swarm svc why {service}`, or wait longer with --timeout 10m")
+    hints.append(_suggest_next_step(release))
+    exit_with_error(release.error, hint="\n".join(hints))
+
+
+def _suggest_next_step(release: Release) -> str:
+    undo = f"run `swarm stack rollback {release.stack}`"
+    if release.number == 1:
+        return "fix the cause and deploy again; a job that has failed is retried"
+    if release.is_restoring:
+        return f"deploy a version that works, or choose another release in `swarm stack history {release.stack}`"
+    if release.phase is ReleasePhase.ROLLOUT:
+        return f"no further service was updated; fix the cause and deploy again, or {undo} to undo the release"
+    if release.phase is ReleasePhase.JOBS:
+        job = release.failed_service or "the job"
+        return f"the previous release is still running; deploy again to retry {job}, or {undo} to undo the release"
+    return "the previous release is still running; fix the cause and deploy again"
+
+
+# --- history -------------------------------------------------------------------------------------------------------
+def show_history(context: Context, name: str, now: float) -> None:
+    """List a stack's releases and the changes outside a release, newest first."""
+
+    def build_rows(documents: Sequence[dict[str, Any]]) -> list[tuple[str, ...]]:
+        return [_build_history_row(views[document["release"]], now, context.whole) for document in documents]
+
+    views = {view.release.number: view for view in context.ask(ListReleases(name))}
+    listing.show_list(
+        context,
+        list(map(_to_release_document, views.values())),
+        Listing(
+            ("RELEASE", "BY", "WHEN", "MESSAGE", "CHANGES", "RESULT"),
+            build_rows,
+            lambda document: str(document["release"]),
+            {key: lambda document, key=key: (document[key],) for key in ("by", "kind", "result")},  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+        ),
+    )
+
+
+def _to_release_document(view: ReleaseView) -> dict[str, Any]:
+    release = view.release
+    return {
+        "release": release.number,
+        "kind": release.kind.value,
+        "by": view.by,
+        "created_at": release.created_at,
+        "finished_at": release.finished_at,
+        "message": release.message,
+        "changes": [_to_step_document(step) for step in release.changes if step.is_listed],
+        "phase": release.phase.value,
+        "result": release.result.value,
+        "error": release.error,
+        "restores": release.restores,
+    }
+
+
+def _build_history_row(view: ReleaseView, now: float, is_complete: bool) -> tuple[str, ...]:
+    release = view.release
+    changes = [_format_step(release.stack, step) for step in release.changes if step.is_listed]
+    if not is_complete and len(changes) > CHANGES_SHOWN_MAX:
+        changes[CHANGES_SHOWN_MAX:] = [f"and {len(changes) - CHANGES_SHOWN_MAX} more"]
+    origin = {
+        ReleaseKind.ROLLBACK: f"rollback to {release.restores}",
+        ReleaseKind.OUTSIDE: "outside a release",
+        ReleaseKind.ADOPTED: "the stack as it was running",
+    }.get(release.kind, "")
+    summary = ": ".join(filter(None, (origin, "; ".join(changes))))
+    when = output.format_age(now, release.created_at)
+    return str(release.number), view.by, when, release.message, summary, _format_result(release)
+
+
+def _format_step(stack: str, step: ReleaseStep) -> str:
+    name = step.name.removeprefix(f"{stack}_")
+    subject = name if step.kind == "service" else f"{step.kind} {name}"
+    return f"{subject} ({step.text})" if step.verb is StepVerb.UPDATE and step.text else f"{step.verb.value} {subject}"
+
+
+def _format_result(release: Release) -> str:
+    if release.is_running:
+        return f"running ({release.phase.value})"
+    if release.kind in (ReleaseKind.OUTSIDE, ReleaseKind.ADOPTED):
+        return "recorded"
+    result = (
+        f"rolled back to {release.restores}" if release.result is ReleaseResult.ROLLED_BACK else release.result.value
+    )
+    return f"{result}: {release.error}" if release.error else result

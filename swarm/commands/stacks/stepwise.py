@@ -1,0 +1,113 @@
+"""Deploys a stack with one request per step, for a cluster in which a manager is too old to store releases.
+
+The steps are those that a release would have. They are not validated together, and a failure leaves the earlier ones
+applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from attrs import evolve
+
+from swarm.commands.common import output
+from swarm.commands.common.context import Context
+from swarm.commands.services.services import update_service_spec
+from swarm.commands.stacks.inventory import fetch_inventory
+from swarm.model.objects import Service, make_name_key
+from swarm.model.stacks import ReleaseStep, StackDeclaration, StackFile, StepVerb
+from swarm.plan.stacks.conflicts import find_conflicts, find_empty_volume_warnings, list_notes
+from swarm.plan.stacks.inventory import Inventory, list_stack_volumes
+from swarm.plan.stacks.specs import merge_with_stored_spec
+from swarm.plan.stacks.steps import plan_steps, resolve_declaration
+from swarm.runtime.errors import ErrorCode
+from swarm.wire.messages.control import ServiceWriteResult
+from swarm.wire.messages.networks import CreateNetworkResult
+from swarm.wire.messages.secrets import UpdateFile, UpdateFileResult
+from swarm.wire.messages.stacks import DeployResult, StackProblem, build_step_request
+from swarm.wire.messages.volumes import ListVolumes
+
+
+class StepwiseDeploy:
+    """A deploy that the command plans and carries out itself."""
+
+    def __init__(self, context: Context, declaration: StackDeclaration) -> None:
+        self._context = context
+        self._declaration = declaration
+        self._listed = fetch_inventory(context)
+        has_volumes = declaration.copies or declaration.volumes or list_stack_volumes(declaration)
+        self._inventory = Inventory(
+            tuple([view.service for view in self._listed.services]),
+            tuple([view.network for view in self._listed.networks]),
+            self._listed.files,
+            context.ask(ListVolumes()) if has_volumes else (),
+        )
+        self._file_updates: dict[tuple[str, str], UpdateFile] = {}
+
+    def plan(self, prune: bool) -> DeployResult:
+        """Return the steps, or the conflicts that prevent the deploy."""
+        declaration = self._declaration
+        if conflicts := find_conflicts(declaration, self._inventory):
+            return DeployResult(problems=tuple([StackProblem(ErrorCode.INVALID.value, it.text) for it in conflicts]))
+        for file in declaration.files:
+            self._preview_file_update(file)
+        inventory = self._inventory
+        steps = plan_steps(resolve_declaration(declaration, inventory), inventory, prune=prune)
+        unchanged = {spec.name for spec in declaration.services} - {step.name for step in steps if step.is_listed}
+        unfinished = [view.service for view in self._listed.services if view.running < view.desired]
+        return DeployResult(
+            tuple([step for step in steps if step.is_listed]),
+            warnings=tuple(find_empty_volume_warnings(declaration, inventory)),
+            notes=tuple(list_notes(declaration, inventory, prune)),
+            unfinished=tuple([service for service in unfinished if service.spec.name in unchanged]),
+        )
+
+    def _preview_file_update(self, file: StackFile) -> None:
+        """Ask whether an existing secret or config would change, and which services lack its content."""
+        key, inventory = make_name_key(file.kind, file.name), self._inventory
+        stored = next((view for view in self._listed.files if make_name_key(view.kind, view.name) == key), None)
+        if stored is None:
+            return
+        update = self._file_updates[file.kind.value, file.name] = UpdateFile(
+            file.kind,
+            stored.name,
+            file.data,
+            file.labels,
+            tuple([label for label in stored.labels if label not in file.labels]),
+            tuple([spec.name for spec in self._declaration.services]),
+            template=None if file.template == stored.template else file.template,
+            driver=None if file.driver == stored.driver else file.driver,
+        )
+        preview = self._context.ask(evolve(update, plan_only=True, leave=()))
+        # The preview also lists the services whose paused update would resume, although they have the content.
+        current = set() if preview.is_new else {user.service for user in stored.users if user.is_current}
+        names = {service.spec.name for service in preview.services} - current
+        stale = {**inventory.stale, **{name: inventory.stale.get(name, frozenset()) | {key} for name in names}}
+        changed = inventory.changed_files | {key} if preview.is_new else inventory.changed_files
+        self._inventory = evolve(inventory, changed_files=changed, stale=stale)
+
+    def apply(self, steps: Sequence[ReleaseStep]) -> list[Service]:
+        """Send the steps in order, and return the services to wait for."""
+        written: dict[str, Service] = {}
+        for step in steps:
+            match self._send_step(step):
+                case ServiceWriteResult() as result:
+                    output.warn(result.warnings)
+                    written[result.service.id] = result.service
+                case UpdateFileResult(services=services):
+                    written.update({service.id: service for service in services if service.id not in written})
+                case CreateNetworkResult(warnings=warnings):
+                    output.warn(warnings)
+        return list(written.values())
+
+    def _send_step(self, step: ReleaseStep) -> object:
+        stored = next((service for service in self._inventory.services if service.spec.name == step.name), None)
+        if step.kind == "service" and step.verb is StepVerb.UPDATE and stored is not None:
+            desired = next(spec for spec in self._declaration.services if spec.name == step.name)
+            merge = partial(
+                merge_with_stored_spec, desired=desired, stale_files=self._inventory.stale.get(step.name, ())
+            )
+            return update_service_spec(self._context, stored.id, merge, False)
+        request = self._file_updates.get((step.kind, step.name)) or build_step_request(step, self._declaration, stored)
+        return None if request is None else self._context.ask(request)

@@ -1,0 +1,197 @@
+"""Builds the transaction for one step of a release. Pure.
+
+Validation and the planner both call `build_step_transaction`, which uses the functions that serve single requests and
+authorizes the result as the release's author. A plan and a deploy therefore agree on the same state.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve, frozen
+
+from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.changes import Change, Create, Transaction, Update
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Revision, Service, UpdateStatus
+from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
+from swarm.model.stacks import Release, ReleaseStep, StackDeclaration, StackFile, StepVerb
+from swarm.model.states import FileKind, UpdateState
+from swarm.model.store.view import StoreView
+from swarm.model.users import UserRole
+from swarm.plan.requests import services as service_requests
+from swarm.plan.requests.authorization import authorize_changes, find_author
+from swarm.plan.requests.csi_volumes import create_csi_volume
+from swarm.plan.requests.networks import build_network
+from swarm.plan.requests.refusals import require_name_ownership, require_stack_ownership
+from swarm.plan.requests.secrets import build_version_guards, create_file, update_file
+from swarm.plan.requests.service_specs import normalize_service_spec
+from swarm.plan.requests.services import TemplateCheck
+from swarm.plan.requests.transactions import check_manager_versions, set_change_authors
+from swarm.plan.requests.volumes import set_replication_rule
+from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
+from swarm.plan.stacks.inventory import has_same_content
+from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
+from swarm.plan.stacks.specs import keep_operational_state
+
+
+@frozen
+class StepContext:
+    """The inputs that the steps of one release share."""
+
+    release: Release
+    declaration: StackDeclaration
+    """The objects that the steps need."""
+    now: Instant
+    ids: IdGenerator
+    check_templates: TemplateCheck = lambda spec, old_spec: None
+    """The check for placeholders. It does not depend on the cluster's state, so only validation needs it."""
+
+    @property
+    def author(self) -> NodeId:
+        return NodeId(self.release.author)
+
+
+@frozen
+class _FileUpdate:
+    """The parameters of `update_file`. See `UpdateFileParameters`."""
+
+    kind: FileKind
+    name: str
+    data: bytes
+    labels: Labels
+    labels_removed: tuple[str, ...]
+    leave: tuple[str, ...]
+    template: str
+    driver: str
+
+
+def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep) -> tuple[Transaction, tuple[str, ...]]:
+    """Return a step's transaction, which may be empty, and warnings for the operator. Raises `SwarmError` if the step
+    cannot be applied to this state, or if the release's author may not apply it.
+    """
+    user = find_author(view, ctx.author)
+    if user is not None:
+        if user.access < UserRole.DEPLOYER:
+            raise SwarmError(ErrorCode.DENIED, f"{user.name} is no longer allowed to deploy")
+        require_stack_ownership(user, ctx.release.stack)
+        require_name_ownership(user, step.name)
+    build = _build_service_changes if step.kind == "service" else _build_resource_changes
+    changes, warnings = build(view, ctx, step)
+    changes = authorize_changes(view, changes, ctx.author)
+    check_manager_versions(view, changes)
+    return set_change_authors(view, changes, ctx.author, ctx.now), warnings
+
+
+def _require_membership(ctx: StepContext, step: ReleaseStep, labels: Labels) -> None:
+    """Refuse to change an object that has left the stack, or has taken the name, since the release was validated."""
+    if labels.get(STACK_LABEL) != ctx.release.stack:
+        raise SwarmError(ErrorCode.EXISTS, f"there is a {step.kind} {step.name} that does not belong to this stack")
+
+
+# --- networks, files and volumes -----------------------------------------------------------------------------------
+def _build_resource_changes(
+    view: StoreView, ctx: StepContext, step: ReleaseStep
+) -> tuple[Transaction, tuple[str, ...]]:
+    declaration, name = ctx.declaration, step.name
+    if step.kind == "network":
+        network, warnings = build_network(view, next(it for it in declaration.networks if it.name == name), ctx.now)
+        return (Create(network),), warnings
+    if step.kind == "volume" and step.verb is StepVerb.CREATE:
+        return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
+    if step.kind == "volume":
+        return set_replication_rule(view, next(it for it in declaration.copies if it.name == name), ctx.now), ()
+    file = next(it for it in declaration.files if (it.kind.value, it.name) == (step.kind, name))
+    return _build_file_changes(view, ctx, step, file), ()
+
+
+def _build_file_changes(view: StoreView, ctx: StepContext, step: ReleaseStep, file: StackFile) -> Transaction:
+    """Store the content as the latest version. Every service keeps its version until its own step."""
+    latest = view.files.get_latest(file.kind, file.name)
+    if latest is None or step.verb is StepVerb.CREATE:
+        return create_file(view, file, ctx.now)
+    _require_membership(ctx, step, latest.labels)
+    removed = tuple([label for label in latest.labels if label not in file.labels])
+    consumers = tuple([revision.spec.name for revision in view.files.find_name_consumers(file.kind, file.name)])
+    update = _FileUpdate(file.kind, file.name, file.data, file.labels, removed, consumers, file.template, file.driver)
+    return update_file(view, update, ctx.author, ctx.now)
+
+
+# --- services ------------------------------------------------------------------------------------------------------
+def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep) -> tuple[Transaction, tuple[str, ...]]:
+    service, is_restoring = view.get_service_by_name(step.name), ctx.release.is_restoring
+    if service is None and step.verb in (StepVerb.REMOVE, StepVerb.PROPAGATE):
+        return (), ()
+    if service is not None and step.verb is not StepVerb.PROPAGATE:
+        _require_membership(ctx, step, service.spec.labels)
+    if service is not None and step.verb is StepVerb.REMOVE:
+        return service_requests.remove_service(view, service.id)[1], ()
+
+    if step.verb is StepVerb.CREATE:
+        service, requested = None, _find_declared_spec(ctx, step.name)
+    elif service is None:
+        raise SwarmError(ErrorCode.PRECONDITION, f"service {step.name} was removed during the release")
+    elif step.verb is StepVerb.PROPAGATE:
+        requested = _unpin_outdated_files(view, ctx.release.stack, service.spec)
+    else:
+        requested = keep_operational_state(_find_declared_spec(ctx, step.name), service.spec)
+    spec, warnings = normalize_service_spec(view, requested, service, check_templates=ctx.check_templates)
+    author, message = ctx.author, ctx.release.message
+    if service is None:
+        _, changes = service_requests.create_service(
+            view, spec, author, ctx.now, ctx.ids, message, starts_run=not is_restoring
+        )
+    else:
+        # A job runs if its work has changed or its last run has failed, and never for a rollback.
+        starts_run = is_unscheduled_job(spec) and not is_restoring
+        starts_run = starts_run and (does_rollback_start_run(service.spec, spec) or needs_retry(view, service))
+        changes = service_requests.update_service(
+            view, service.id, service.version, spec, author, ctx.now, message, starts_run=starts_run
+        )
+    marked = [_mark_change(view, ctx, change, service) for change in changes]
+    return (*build_version_guards(view, requested), *marked), warnings
+
+
+def _find_declared_spec(ctx: StepContext, name: str) -> ServiceSpec:
+    return next(spec for spec in ctx.declaration.services if spec.name == name)
+
+
+def _unpin_outdated_files(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with the latest version of each of the stack's secrets and configs whose content has changed."""
+
+    def refresh(use: FileReference) -> FileReference:
+        latest = view.files.get_latest(use.kind, use.name)
+        if latest is None or latest.labels.get(STACK_LABEL) != stack:
+            return use
+        return (
+            use
+            if has_same_content(latest, view.files.resolve_reference(use))
+            else evolve(use, number=LATEST_FILE_NUMBER)
+        )
+
+    return evolve(spec, task=evolve(spec.task, files=tuple(map(refresh, spec.task.files))))
+
+
+def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Service | None) -> Change:
+    """Attribute a new revision to the release, and turn the update of a service into a rollback if the release is one."""
+    release = ctx.release
+    match change:
+        case Create(object=Revision() as revision):
+            note = (
+                f"rolled back to release {release.restores}: {revision.note}" if release.is_restoring else revision.note
+            )
+            return Create(evolve(revision, release=release.number, note=note))
+        case Create(object=Service() as service) | Update(object=Service() as service) if release.is_restoring:
+            return evolve(change, object=_mark_restored_service(view, service, before, ctx.now))
+    return change
+
+
+def _mark_restored_service(view: StoreView, service: Service, before: Service | None, now: Instant) -> Service:
+    if is_job(service.spec):
+        return waive_run(view, service, now) if is_unscheduled_job(service.spec) else service
+    # Without a `rollback_config`, the `update_config` applies. The default for rollbacks is stop-first, which would
+    # interrupt a service that was configured to update without downtime.
+    if before is None or service.spec.rollback is None or has_equivalent_tasks(before.spec, service.spec):
+        return service
+    status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="the stack is being rolled back")
+    return evolve(service, update_status=status)

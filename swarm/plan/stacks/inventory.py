@@ -1,0 +1,133 @@
+"""Describes the part of the cluster that a deploy compares its declaration with. Pure.
+
+The leader reads the inventory from the store. For a cluster that cannot store releases yet, the command builds it from
+list requests instead, so that both compute the same steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import field, frozen
+
+from swarm.model.ids import Instant
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import ClusterFile, Network, Service, make_name_key
+from swarm.model.stacks import StackDeclaration, StackFile
+from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind
+from swarm.model.store.view import StoreView
+from swarm.model.users import User, owns_name
+from swarm.model.volumes.mounts import find_owned_volumes
+from swarm.plan.progress.progress import compute_service_progress
+from swarm.plan.requests.in_use import find_current_consumers
+from swarm.plan.requests.views import FileView, VolumeView
+from swarm.plan.requests.volumes import list_volume_views
+from swarm.plan.services.revise import is_job
+from swarm.plan.slices import Slices
+from swarm.plan.stacks.jobs import needs_retry
+from swarm.plan.stacks.specs import get_file_key
+
+
+@frozen
+class Inventory:
+    """The stored objects that belong to a stack or that its declaration names. It may hold other objects too."""
+
+    services: tuple[Service, ...] = ()
+    networks: tuple[Network, ...] = ()
+    files: tuple[ClusterFile | FileView, ...] = field(default=(), repr=False)
+    """The latest version of each secret and config."""
+    volumes: tuple[VolumeView, ...] = ()
+    changed_files: frozenset[str] = frozenset()
+    """The name keys of the declared secrets and configs that differ from their latest version."""
+    stale: Mapping[str, frozenset[str]] = field(factory=dict)
+    """For each service name, the name keys of the declared secrets and configs whose content its tasks do not have."""
+    failed_jobs: frozenset[str] = frozenset()
+    """The names of the jobs whose last run a deploy retries."""
+    unfinished: frozenset[str] = frozenset()
+    """The names of the services that lack tasks or are being updated, and of the jobs that have not completed."""
+
+
+def read_inventory(
+    view: StoreView, declaration: StackDeclaration, user: User | None, now: Instant
+) -> Slices[Inventory]:
+    """Read the inventory from the store. Secrets that `user` does not own are left out, as if they did not exist, so
+    that a plan reveals nothing about them.
+    """
+    members = view.stacks.list_services(declaration.name)
+    named = filter(None, [view.get_service_by_name(spec.name) for spec in declaration.services])
+    network_names = [network.name for network in declaration.networks]
+    network_names += [need.name for need in declaration.needs if need.kind == "network"]
+    file_names = [(file.kind, file.name) for file in declaration.files]
+    file_names += [(kind, need.name) for need in declaration.needs for kind in FileKind if kind.value == need.kind]
+    files = {
+        make_name_key(kind, name): latest
+        for kind, name in file_names
+        if (kind is FileKind.CONFIG or user is None or owns_name(user, name))
+        and (latest := view.files.get_latest(kind, name))
+    }
+    changed_files: set[str] = set()
+    stale: dict[str, frozenset[str]] = {}
+    for file in declaration.files:
+        key = make_name_key(file.kind, file.name)
+        if key in files:
+            if not has_same_content(file, files[key]) or file.labels != files[key].labels:
+                changed_files.add(key)
+            for name in _find_stale_consumers(view, file):
+                stale[name] = stale.get(name, frozenset()) | {key}
+    unfinished: set[str] = set()
+    for service in members:
+        progress = yield from compute_service_progress(view, service.id, now)
+        if progress.running < progress.desired or is_updating(service):
+            unfinished.add(service.spec.name)
+        yield
+    has_volumes = declaration.copies or declaration.volumes or list_stack_volumes(declaration)
+    return Inventory(
+        tuple({service.id: service for service in (*members, *named)}.values()),
+        tuple(filter(None, map(view.networks.get_by_name, network_names))),
+        tuple(files.values()),
+        list_volume_views(view) if has_volumes else (),
+        frozenset(changed_files),
+        stale,
+        frozenset([service.spec.name for service in members if needs_retry(view, service)]),
+        frozenset(unfinished),
+    )
+
+
+def _find_stale_consumers(view: StoreView, file: StackFile) -> list[str]:
+    """Return the names of the services whose version of the file differs in content. New content does not rerun a job."""
+    key = make_name_key(file.kind, file.name)
+    services = find_current_consumers(
+        view,
+        view.files.find_name_consumers(file.kind, file.name),
+        lambda task: any(
+            get_file_key(use) == key and not has_same_content(file, view.files.resolve_reference(use))
+            for use in task.files
+        ),
+    )
+    return [service.spec.name for service in services if not is_job(service.spec)]
+
+
+def has_same_content(file: StackFile | ClusterFile, other: ClusterFile | None) -> bool:
+    """Return True if tasks would receive the same content from both."""
+    return other is not None and (file.data, file.template, file.driver) == (other.data, other.template, other.driver)
+
+
+def is_updating(service: Service) -> bool:
+    """Return True if a rolling update or rollback of the service is in progress."""
+    return service.update_status is not None and service.update_status.state in ACTIVE_UPDATE_STATES
+
+
+def list_stack_volumes(declaration: StackDeclaration) -> list[str]:
+    """Return the names of the local volumes that are named after the stack."""
+    names = {name for spec in declaration.services for name in find_owned_volumes(spec)}
+    return sorted(name for name in names if name.startswith(f"{declaration.name}_"))
+
+
+def find_obsolete_services(declaration: StackDeclaration, inventory: Inventory) -> list[Service]:
+    """Return the stack's services that the declaration no longer lists."""
+    declared = {*(spec.name for spec in declaration.services), *declaration.left_out}
+    return [
+        service
+        for service in inventory.services
+        if service.spec.labels.get(STACK_LABEL) == declaration.name and service.spec.name not in declared
+    ]

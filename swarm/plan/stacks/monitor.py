@@ -1,0 +1,196 @@
+"""Follows the services that a release has changed, and decides when each has succeeded or failed. Pure.
+
+The verdicts are those of a command that waits for a service: it must converge and stay up for its monitor period, and it
+fails if its update is paused or rolled back, or if it stalls for longer than a grace period. The monitors are not
+stored. A new leader starts with new ones, which at most restarts a grace period.
+"""
+
+from __future__ import annotations
+
+from attrs import define, evolve, field
+
+from swarm.model.ids import Instant, ServiceId, TaskId
+from swarm.model.objects import Service
+from swarm.model.specs import UpdateConfig
+from swarm.model.stacks import Release, ReleaseStep, Stack, StepVerb
+from swarm.model.states import FailureAction, UpdateState
+from swarm.model.store.view import StoreView
+from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod, compute_stable_period_s
+from swarm.plan.progress.progress import compute_service_progress
+from swarm.plan.progress.reports import ServiceProgress
+from swarm.plan.slices import Slices
+from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
+
+STALL_GRACE_S = 30.0
+"""Seconds for which a service may stall before its release fails, unless the release has a longer timeout."""
+SLICES_PER_POLL_MAX = 10
+"""The number of slices of progress computation after which a poll is cut short, to keep the turn short."""
+PAUSE_PER_SLICE_S = 0.03
+"""The pause before a service is examined again, for each slice beyond the first that its last examination took. A service
+with 100,000 tasks must not keep the leader busy.
+"""
+STABLE_RECHECK_S = 0.25
+STALL_RECHECK_S = 1.0
+IDLE_RECHECK_S = 10.0
+"""Seconds between examinations of a service that has no events. Whether it has stalled also depends on other services."""
+
+
+@define
+class StepFailure:
+    """The reason why a release fails."""
+
+    text: str
+    service: str = ""
+    task: TaskId = TaskId("")
+    wants_rollback: bool = False
+    """Whether the failed service has `failure_action: rollback`."""
+
+
+class _ServiceMonitor:
+    """The cached progress of one service."""
+
+    def __init__(self, service: Service, timeout_s: float) -> None:
+        self.id = service.id
+        self.progress: ServiceProgress | None = None
+        self.is_outdated = True
+        """Whether the service has changed since its last examination began."""
+        self.recheck_at: Instant | None = None
+        self._stability = StableConvergenceFilter(compute_stable_period_s(service.spec, timeout_s or None))
+        self._stall = StallGracePeriod(max(STALL_GRACE_S, timeout_s), is_strict=bool(timeout_s))
+        self._work: Slices[ServiceProgress] | None = None
+        self._slices = 0
+        self._paused_until = 0.0
+
+    @property
+    def is_current(self) -> bool:
+        return self._work is None and not self.is_outdated
+
+    def is_due(self, now: Instant) -> bool:
+        """Return True if the service should be examined now."""
+        # The upper bound ends a pause if the clock was set back.
+        if self._work is None and now < self._paused_until <= now + self._slices * PAUSE_PER_SLICE_S:
+            self.recheck_at = Instant(self._paused_until) if self.is_outdated else self.recheck_at
+            return False
+        is_waiting = self.recheck_at is not None and not now < self.recheck_at <= now + IDLE_RECHECK_S
+        return not self.is_current or is_waiting
+
+    def examine(self, view: StoreView, now: Instant) -> bool:
+        """Do one slice of an examination. Return True if it has finished."""
+        if self._work is None:
+            self._work, self._slices, self.is_outdated = compute_service_progress(view, self.id, now), 0, False
+        try:
+            next(self._work)
+        except StopIteration as end:
+            raw: ServiceProgress = end.value
+        else:
+            self._slices += 1
+            return False
+        steady_s = max(0.0, now - raw.began_at) if raw.began_at else 0.0
+        self.progress = self._stability.evaluate(self._stall.evaluate(raw, now), now, steady_s)
+        self._work, self._paused_until = None, now + self._slices * PAUSE_PER_SLICE_S
+        delay_s = STABLE_RECHECK_S if raw.converged else STALL_RECHECK_S if raw.hopeless else IDLE_RECHECK_S
+        self.recheck_at = None if self.progress.converged else Instant(max(now + delay_s, self._paused_until))
+        return True
+
+
+@define
+class ReleaseStatus:
+    """The state of a release's steps at one point in time."""
+
+    finished: set[int] = field(factory=set)
+    ready: list[int] = field(factory=list)
+    """The steps that may be applied now."""
+    is_busy: bool = False
+    """Whether an applied step may still finish."""
+    failure: StepFailure | None = None
+    tolerated: StepFailure | None = None
+    """A failure that holds back no other step. It fails the release once all other steps have finished."""
+    progress: dict[str, ServiceProgress] = field(factory=dict)
+    recheck_at: Instant | None = None
+
+
+class ReleaseMonitor:
+    """The monitors for the current steps of one release."""
+
+    def __init__(self) -> None:
+        self._monitors: dict[ServiceId, _ServiceMonitor] = {}
+
+    def mark_changed(self, service_id: ServiceId | None = None) -> bool:
+        """Note that a service or one of its tasks has changed. None means all. Return True if the release is affected."""
+        monitors = self._monitors.values() if service_id is None else filter(None, [self._monitors.get(service_id)])
+        is_affected = False
+        for monitor in monitors:
+            monitor.is_outdated = is_affected = True
+        return is_affected
+
+    def poll(self, view: StoreView, stack: Stack, release: Release, now: Instant) -> ReleaseStatus | None:
+        """Return the status of the release, or None if the poll was cut short and must be repeated."""
+        steps, status = release.steps, ReleaseStatus()
+        applied = {*stack.applied, *(index for index, step in enumerate(steps) if step.verb is StepVerb.WAIT)}
+        slices_left = SLICES_PER_POLL_MAX
+        watched: list[tuple[int, Service, _ServiceMonitor]] = []
+        for index in sorted(applied):
+            step = steps[index]
+            service = view.get_service_by_name(step.name) if _is_monitored(step) else None
+            if service is None:
+                status.finished.add(index)
+                if _is_monitored(step) and step.is_listed:
+                    status.failure = StepFailure(f"{step.name} was removed in the meantime", step.name)
+                continue
+            if service.id not in self._monitors:
+                self._monitors[service.id] = _ServiceMonitor(service, release.timeout_s)
+            monitor = self._monitors[service.id]
+            watched.append((index, service, monitor))
+            is_examined = not monitor.is_due(now)
+            while not is_examined:
+                if not slices_left:
+                    return None
+                slices_left -= 1
+                is_examined = monitor.examine(view, now)
+        for index, service, monitor in watched:
+            _judge_step(status, release, index, service, monitor)
+        status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
+        status.ready = list_ready_steps(steps, applied, applied if only_creates_services(steps) else status.finished)
+        return status
+
+
+def _is_monitored(step: ReleaseStep) -> bool:
+    return step.kind == "service" and step.verb is not StepVerb.REMOVE
+
+
+def _judge_step(
+    status: ReleaseStatus, release: Release, index: int, service: Service, monitor: _ServiceMonitor
+) -> None:
+    """Add the verdict on one applied step to `status`."""
+    step = release.steps[index]
+    progress, name, update = monitor.progress, service.spec.name, service.update_status
+    if progress is not None:
+        status.progress[name] = progress
+    if progress is None or not monitor.is_current:
+        status.is_busy = True
+        return
+    # Only a rollback that the service started by itself has no previous revision.
+    rollback_states = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+    has_rolled_back = update is not None and update.state in rollback_states and service.previous is None
+    action = (service.spec.update or UpdateConfig()).failure_action
+    failure = StepFailure("", name, progress.failed_task, has_rolled_back or action is FailureAction.ROLLBACK)
+    if update is not None and has_rolled_back and step.verb is not StepVerb.WAIT:
+        reason = progress.last_error and f"; the last task {progress.last_error}"
+        failure.text = f"{name} failed: the update failed and was rolled back{reason}"
+    elif progress.converged or (has_rolled_back and progress.failed):
+        status.finished.add(index)
+    elif progress.failed:
+        reason = "" if progress.last_error in progress.text else f"; the last task {progress.last_error}"
+        failure.text = f"{name} failed: {progress.text}{reason}"
+    elif progress.hopeless:
+        failure.text = f"{name} has not converged: {progress.hopeless}"
+    else:
+        status.is_busy = True
+    # The services that wait for a job could not start anyway, so `continue` does not apply to jobs.
+    may_continue = action is FailureAction.CONTINUE and not has_rolled_back and not progress.mode.endswith("-job")
+    # A rollback restores as much as it can. One service that stays broken must not keep others on the failed version.
+    if failure.text and (may_continue or release.is_restoring):
+        status.finished.add(index)
+        status.tolerated = status.tolerated or evolve(failure, wants_rollback=False)
+    elif failure.text:
+        status.failure = status.failure or failure

@@ -1,0 +1,29 @@
+"""Reports a release's progress to a waiting client. Pure."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.model.image import format_image_name
+from swarm.model.stacks import Release, ReleasePhase
+from swarm.model.store.view import StoreView
+from swarm.plan.formatting import format_list
+from swarm.plan.stacks.declarations import load_parts
+from swarm.plan.stacks.monitor import ReleaseStatus
+from swarm.plan.stacks.prepare import find_executing_job, list_new_images
+from swarm.plan.stacks.reports import ReleaseProgress, StepProgress
+from swarm.plan.stacks.steps import only_creates_services
+
+
+def build_release_progress(view: StoreView, release: Release, status: ReleaseStatus) -> ReleaseProgress:
+    """Return the report on a release whose steps have this status."""
+    stack, text = view.stacks.get(release.stack), ""
+    if release.is_running and stack is not None and not stack.applied:
+        is_pulling = release.phase is ReleasePhase.PREPARE and not only_creates_services(release.steps)
+        if job := find_executing_job(view, release):
+            text = f"waiting for the current run of {job} to finish"
+        elif is_pulling and (images := list_new_images(view, load_parts(view, release.stack, release.parts))):
+            text = f"fetching {format_list(list(map(format_image_name, images)))}"
+    services = tuple([StepProgress(name, progress) for name, progress in status.progress.items()])
+    summary = evolve(release, changes=(), rollback_steps=(), parts=())
+    return ReleaseProgress(summary, services, text, has_started=bool(text) or not status.ready)

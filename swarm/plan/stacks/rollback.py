@@ -1,0 +1,116 @@
+"""Chooses the release that a rollback returns to, and turns its snapshot into a declaration. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+
+from attrs import evolve
+
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
+from swarm.model.stacks import Release, ReleaseKind, StackDeclaration, StackFile
+from swarm.model.store.view import StoreView
+from swarm.plan.images.needs import extract_digest, find_image_replicas
+from swarm.plan.services.job_triggers import is_job
+from swarm.plan.stacks.declarations import load_parts
+from swarm.plan.stacks.history import is_restorable
+from swarm.plan.stacks.inventory import has_same_content
+from swarm.plan.stacks.reports import StackProblem
+from swarm.plan.stacks.specs import get_file_key, get_image, strip_operational_state
+
+
+def make_missing_stack_error(name: str) -> SwarmError:
+    """Return the error for a request about a stack that has no history."""
+    hint = "run `swarm stack ls` to list the stacks, or `swarm stack deploy -f FILE NAME` to create one"
+    return SwarmError(ErrorCode.NOT_FOUND, f"there is no stack {name!r}", {"hint": hint})
+
+
+def find_previous_release(view: StoreView, name: str, number: int) -> Release | None:
+    """Return the newest restorable entry before the entry `number`, or None."""
+    earlier = [release for release in view.stacks.list_releases(name) if release.number < number]
+    return next(filter(is_restorable, reversed(earlier)), None)
+
+
+def choose_rollback_target(view: StoreView, name: str, number: int | None) -> Release:
+    """Return the entry `number`, or by default the last restorable one before the current release. Raises `SwarmError`
+    if there is no such entry.
+    """
+    releases = view.stacks.list_releases(name)
+    if not releases:
+        raise make_missing_stack_error(name)
+    details = {"hint": f"run `swarm stack history {name}` to list the releases"}
+    if number is None:
+        target = find_previous_release(view, name, _find_current_release(view, releases).number)
+        if target is None:
+            text = f"stack {name} has no earlier successful release to roll back to"
+            raise SwarmError(ErrorCode.PRECONDITION, text, details)
+        return target
+    target = view.stacks.get_release(name, number)
+    if target is None or not is_restorable(target):
+        choices = ", ".join(str(release.number) for release in releases if is_restorable(release)) or "none"
+        problem = f"has no release {number}" if target is None else f"never ran successfully as release {number}"
+        code = ErrorCode.NOT_FOUND if target is None else ErrorCode.PRECONDITION
+        raise SwarmError(code, f"stack {name} {problem}; the releases that can be restored are: {choices}", details)
+    return target
+
+
+def _find_current_release(view: StoreView, releases: Sequence[Release]) -> Release:
+    """Return the entry that a rollback undoes. Scaling, pausing or restarting a service is not what it is meant to undo."""
+
+    def describe(release: Release) -> list[ServiceSpec]:
+        specs = map(strip_operational_state, load_parts(view, release.stack, release.parts).services)
+        return [evolve(spec, mode=Replicated()) if isinstance(spec.mode, Replicated) else spec for spec in specs]
+
+    for entry, earlier in pairwise(reversed(releases)):
+        if entry.kind is not ReleaseKind.OUTSIDE:
+            return entry
+        # An earlier entry without a snapshot has failed, and is the one to undo.
+        if is_restorable(earlier) and describe(entry) != describe(earlier):
+            return entry
+    return releases[0]
+
+
+def build_restored_declaration(view: StoreView, target: Release) -> StackDeclaration:
+    """Return the declaration that restores a snapshot, in the form that `plan_steps` expects.
+
+    A secret or config whose version has been removed is left out, so the services that use it fail validation.
+    """
+    snapshot = load_parts(view, target.stack, target.parts)
+    files: list[StackFile] = []
+    for file in snapshot.files:
+        if stored := view.files.resolve_reference(FileReference(file.kind, file.name, file.number)):
+            files.append(evolve(file, data=stored.data, number=LATEST_FILE_NUMBER))
+    services = [_restore_spec(view, spec) for spec in snapshot.services]
+    return evolve(snapshot, files=tuple(files), services=tuple(services))
+
+
+def _restore_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    service = view.get_service_by_name(spec.name)
+    if service is None:
+        return spec
+    current = {get_file_key(use): use for use in service.spec.task.files}
+
+    def choose_version(use: FileReference) -> FileReference:
+        # Another version number alone would replace the tasks. A job always gets the latest version.
+        now_used, restored = current.get(get_file_key(use)), view.files.resolve_reference(use)
+        if now_used is None or restored is None:
+            return use
+        is_same = is_job(spec) or has_same_content(restored, view.files.resolve_reference(now_used))
+        return evolve(use, number=now_used.number) if is_same else use
+
+    return strip_operational_state(
+        evolve(spec, task=evolve(spec.task, files=tuple(map(choose_version, spec.task.files))))
+    )
+
+
+def find_lost_images(view: StoreView, target: Release) -> Iterator[StackProblem]:
+    """Yield a problem for each image that the rollback needs, that came from no registry, and that no node has."""
+    replicas = find_image_replicas(view)
+    for part in filter(None, map(view.stacks.get_part, target.parts)):
+        for spec in part.content.services if part.is_image_local else ():
+            image, service = get_image(spec), view.get_service_by_name(spec.name)
+            if extract_digest(image) not in replicas and (service is None or get_image(service.spec) != image):
+                text = f"service {spec.name} needs image {image}, which no node has anymore"
+                hint = "build that version again and deploy it, or choose another release with --to"
+                yield StackProblem(ErrorCode.PRECONDITION.value, text, hint)

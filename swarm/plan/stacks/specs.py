@@ -1,0 +1,128 @@
+"""Combines the spec that a stack declares for a service with the spec that the cluster stores. Pure.
+
+Settings that a Compose file cannot express keep their stored values. So does operational state: a schedule that an
+operator has paused, and the replica count that the autoscaler has chosen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from attrs import evolve
+
+from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
+from swarm.model.image import format_image_name, to_familiar_name
+from swarm.model.labels import STACK_IMAGE_LABEL
+from swarm.model.objects import make_name_key
+from swarm.model.published_ports import inherit_port_assignments
+from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, CronSchedule, FileReference, Replicated, ServiceSpec
+from swarm.model.states import EndpointMode
+from swarm.model.volumes.mounts import find_csi_mounts
+
+
+def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:
+    """Return the desired spec with stored values for everything that the file does not set. If nothing has changed, the
+    result equals the stored spec.
+
+    A secret or config keeps its version unless it is in `stale_files`, because a different version number alone would
+    replace the tasks.
+    """
+    before, after, labels = stored.task.runtime, desired.task.runtime, desired.labels
+    task = keep_file_versions(desired, stored, stale_files).task
+    if isinstance(before, ContainerSpec) and isinstance(after, ContainerSpec):
+        auth, image = after.registry_auth or before.registry_auth, _choose_image(before.image, after.image)
+        task = evolve(task, runtime=evolve(after, image=image, registry_auth=auth))
+        # Keep the label and platforms that the Docker CLI adds for each image.
+        if image == before.image and STACK_IMAGE_LABEL in stored.labels:
+            labels = {**labels, STACK_IMAGE_LABEL: stored.labels[STACK_IMAGE_LABEL]}
+            platforms = task.placement.platforms or stored.task.placement.platforms
+            task = evolve(task, placement=evolve(task.placement, platforms=platforms))
+    # The cluster sets `at_most_one` itself for some CSI volumes.
+    is_alone = desired.at_most_one or (stored.at_most_one and bool(find_csi_mounts(desired)))
+    mode = stored.endpoint_mode if desired.endpoint_mode is EndpointMode.AUTO else desired.endpoint_mode
+    merged = evolve(
+        desired,
+        task=task,
+        labels=labels,
+        ports=inherit_port_assignments(desired.ports, stored.ports),
+        replace_after_s=stored.replace_after_s,
+        endpoint_mode=mode,
+        at_most_one=is_alone,
+    )
+    return keep_operational_state(merged, stored)
+
+
+def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:
+    """Return `desired` with each unpinned secret and config pinned to the version that `stored` uses, except for those
+    whose name key is in `stale_files`.
+    """
+    versions = {
+        canonicalize_file_reference(evolve(use, number=LATEST_FILE_NUMBER), stored.task.runtime): use.number
+        for use in stored.task.files
+        if get_file_key(use) not in stale_files
+    }
+    uses = [
+        evolve(use, number=versions.get(canonicalize_file_reference(use, desired.task.runtime), use.number))
+        for use in desired.task.files
+    ]
+    return evolve(desired, task=evolve(desired.task, files=tuple(uses)))
+
+
+def keep_operational_state(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """Return `desired` with the stored schedule pause, autoscaled replica count and force counter."""
+    desired = evolve(
+        desired,
+        task=evolve(desired.task, force_update=stored.task.force_update),
+        schedule=preserve_schedule_pause(stored.schedule, desired.schedule),
+    )
+    return keep_stored_notation(keep_current_replicas(desired, stored), stored)
+
+
+def strip_operational_state(spec: ServiceSpec) -> ServiceSpec:
+    """Return a stored spec in the form for which `keep_operational_state` keeps all of the current operational state."""
+    return evolve(
+        spec,
+        task=evolve(spec.task, force_update=0),
+        mode=spec.mode if spec.autoscale is None else Replicated(spec.autoscale.replicas_min),
+        schedule=spec.schedule and evolve(spec.schedule, is_paused=False),
+    )
+
+
+def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -> ServiceSpec:
+    """Return `desired_spec` with the autoscaled service's current replica count. This applies only if the file sets no
+    count, or sets the count to the autoscaling minimum.
+    """
+    rules, mode = desired_spec.autoscale, stored_spec.mode
+    if rules is None or not isinstance(mode, Replicated) or desired_spec.mode != Replicated(rules.replicas_min):
+        return desired_spec
+    return evolve(desired_spec, mode=Replicated(max(rules.replicas_min, min(rules.replicas_max, mode.replicas))))
+
+
+def preserve_schedule_pause(
+    stored_schedule: CronSchedule | None, desired_schedule: CronSchedule | None
+) -> CronSchedule | None:
+    """Return the desired cron schedule, marked as paused if the stored schedule is paused. A deploy never resumes a
+    schedule.
+    """
+    if stored_schedule is None or desired_schedule is None:
+        return desired_schedule
+    return evolve(desired_schedule, is_paused=desired_schedule.is_paused or stored_schedule.is_paused)
+
+
+def _choose_image(stored_image: str, desired_image: str) -> str:
+    """Choose the image reference to deploy. Keep `stored_image` if `desired_image` has the same name and tag and
+    specifies no digest. Otherwise return `desired_image`.
+    """
+    is_same = to_familiar_name(format_image_name(stored_image)) == to_familiar_name(desired_image)
+    return stored_image if is_same else desired_image
+
+
+def get_file_key(reference: FileReference) -> str:
+    """Return the name key of the secret or config that a reference names."""
+    return make_name_key(reference.kind, reference.name)
+
+
+def get_image(spec: ServiceSpec) -> str:
+    """Return the spec's image, or an empty string if it does not run a container."""
+    runtime = spec.task.runtime
+    return runtime.image if isinstance(runtime, ContainerSpec) else ""

@@ -1,0 +1,248 @@
+"""Validates a deploy or rollback as a whole, and builds the transactions that start its release. Pure.
+
+Validation applies every step to a scratch copy of the store, so that quotas, ports and names add up across the stack,
+and collects all problems. `--plan` is the same computation without the commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from attrs import evolve, frozen
+
+from swarm.model.audit import AuditPage
+from swarm.model.changes import Change, Create, Transaction, Update
+from swarm.model.codec.changes import ENTRY_BYTES_MAX
+from swarm.model.codec.plain import dumps
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import IdGenerator, Instant, NodeId, Version
+from swarm.model.objects import Service, Task
+from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep, Stack, StackDeclaration, StepVerb
+from swarm.model.store.store import Store
+from swarm.model.store.view import StoreView
+from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.services import TemplateCheck, format_revision_note
+from swarm.plan.requests.stack_registration import has_labeled_objects
+from swarm.plan.requests.transactions import find_commit_error
+from swarm.plan.slices import Slices
+from swarm.plan.stacks import history
+from swarm.plan.stacks.apply import StepContext, build_step_transaction
+from swarm.plan.stacks.conflicts import (
+    Conflict,
+    find_conflicts,
+    find_empty_volume_warnings,
+    find_name_conflicts,
+    list_notes,
+)
+from swarm.plan.stacks.declarations import find_declaration_problem
+from swarm.plan.stacks.inventory import Inventory, read_inventory
+from swarm.plan.stacks.reports import DeployResult, StackProblem
+from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
+from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
+from swarm.plan.what_if.service_preview import build_store_copy
+
+RELEASE_BYTES_MAX = ENTRY_BYTES_MAX // 4
+"""The maximum encoded size of a new release. Its entry must also fit the release that it supersedes, or its own rollback."""
+PROBLEMS_LISTED_MAX = 100
+"""The maximum number of problems in a reply."""
+
+
+@frozen
+class RequestChecks:
+    """The checks of a single request that are implemented in higher layers."""
+
+    check_templates: TemplateCheck = lambda spec, old_spec: None
+    restore_hidden_fields: RestoreHiddenFields = lambda spec, service: spec
+    authorize_step: Callable[[StoreView, ReleaseStep, StackDeclaration], None] = lambda view, step, declaration: None
+    """A function that raises DENIED if the author may not send the request that a step stands for."""
+
+
+@frozen
+class Proposal:
+    """A validated request: the reply, and the release to start unless there are problems or nothing has to change."""
+
+    result: DeployResult
+    release: Release | None = None
+    declaration: StackDeclaration = StackDeclaration("")
+
+
+def copy_store(view: StoreView, name: str, author: str) -> Slices[Store]:
+    """Return a scratch copy of the store, as of the call. Tasks of other stacks matter only to quotas."""
+    user = find_author(view, NodeId(author))
+    keeps_all_tasks = user is not None and user.quota is not None
+    members = {service.id for service in view.stacks.list_services(name)}
+    objects = (
+        stored
+        for stored in view.dump()
+        if not isinstance(stored, AuditPage)
+        and (keeps_all_tasks or not isinstance(stored, Task) or stored.service_id in members)
+    )
+    return build_store_copy(objects, view.version)
+
+
+def catch_up_history(
+    view: StoreView, name: str, kind: ReleaseKind, now: Instant, ids: IdGenerator
+) -> tuple[Transaction, ...]:
+    """Return the transactions that must be committed before a new release, so that it can be rolled back."""
+    entry = history.find_unrecorded_entry(view, name, now)
+    if entry is None and kind is ReleaseKind.DEPLOY:  # for a rollback, a baseline would hide the release that failed
+        entry = history.find_baseline_entry(view, name, now)
+    return () if entry is None else history.record_entry(view, entry, now, ids)
+
+
+def _apply(scratch: Store, transactions: Sequence[Transaction]) -> None:
+    results, _ = scratch.apply(transactions, Version(scratch.version + 1))
+    if error := find_commit_error(results):
+        raise error
+
+
+def propose_deploy(
+    scratch: Store, draft: Release, declaration: StackDeclaration, prune: bool, checks: RequestChecks, ids: IdGenerator
+) -> Slices[Proposal]:
+    """Validate a deploy on `scratch`, which it modifies. `draft` is the release without its number and steps."""
+    if problem := find_declaration_problem(declaration):
+        raise SwarmError(ErrorCode.INVALID, problem)
+    _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
+    user = find_author(scratch, NodeId(draft.author))
+    inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
+    conflicts = find_conflicts(declaration, inventory)
+
+    def restore_or_report(spec: ServiceSpec, service: Service) -> ServiceSpec:
+        try:
+            return checks.restore_hidden_fields(spec, service)
+        except SwarmError as error:
+            conflicts.append(Conflict("service", spec.name, f"service {spec.name}: {error.text}"))
+            return spec
+
+    resolved = resolve_declaration(declaration, inventory, restore_or_report)
+    draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
+    proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
+    warnings = (*find_empty_volume_warnings(declaration, inventory), *proposal.result.warnings)
+    notes = tuple(list_notes(declaration, inventory, prune))
+    return evolve(proposal, result=evolve(proposal.result, warnings=warnings, notes=notes))
+
+
+def propose_rollback(scratch: Store, draft: Release, number: int | None, ids: IdGenerator) -> Slices[Proposal]:
+    """Validate a rollback to the release `number`, or by default to the previous one. See `propose_deploy`."""
+    _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
+    target = choose_rollback_target(scratch, draft.stack, number)
+    declaration = build_restored_declaration(scratch, target)
+    inventory = yield from read_inventory(scratch, declaration, None, draft.created_at)
+    steps = plan_steps(declaration, inventory, prune=True, is_restoring=True)
+    lost_images = tuple(find_lost_images(scratch, target))
+    conflicts = list(find_name_conflicts(declaration, inventory))
+    draft = evolve(draft, changes=steps, restores=target.number)
+    proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, RequestChecks(), ids)
+    if lost_images:
+        return Proposal(evolve(proposal.result, release=0, problems=(*lost_images, *proposal.result.problems)))
+    return proposal
+
+
+def _validate(
+    scratch: Store,
+    draft: Release,
+    declaration: StackDeclaration,
+    inventory: Inventory,
+    conflicts: Sequence[Conflict],
+    checks: RequestChecks,
+    ids: IdGenerator,
+) -> Slices[Proposal]:
+    format_revision_note("", draft.message)  # refuses an invalid message once, instead of once per service
+    stack, steps = scratch.stacks.get(draft.stack) or Stack(draft.stack), draft.changes
+    release = evolve(draft, number=stack.release + 1, changes=history.shorten_steps(steps))
+    if len(dumps(release, Release)) > RELEASE_BYTES_MAX:
+        text = f"a release of {len(steps)} steps with these dependencies is too large: split the stack, or change less at once"
+        raise SwarmError(ErrorCode.INVALID, text)
+    if scratch.stacks.get(draft.stack) is None:  # the steps are authorized with the stack's creator on record
+        _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
+    ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
+    problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
+
+    # A running release is joined if it has nothing left to apply. Otherwise it would go on to deploy another version.
+    running = scratch.stacks.get_running_release(draft.stack)
+    is_contradicted = running is not None and len(stack.applied) < _count_changes(running.steps)
+    is_needed = any(step.is_listed for step in steps) or is_contradicted
+    watched = {step.name for step in steps if step.kind == "service"} if is_needed else set()
+    unwatched = (inventory.unfinished - watched) & {spec.name for spec in declaration.services}
+    result = DeployResult(
+        tuple([step for step in steps if step.is_listed]),
+        tuple(problems[:PROBLEMS_LISTED_MAX]),
+        tuple(dict.fromkeys(warnings)),
+        restores=draft.restores,
+        unfinished=tuple([service for service in inventory.services if service.spec.name in unwatched]),
+    )
+    if problems:
+        return Proposal(result)
+    if is_needed:
+        return Proposal(evolve(result, release=release.number), release, declaration)
+    return Proposal(evolve(result, release=0 if running is None or running.error else running.number))
+
+
+def _count_changes(steps: Iterable[ReleaseStep]) -> int:
+    return sum(step.verb is not StepVerb.WAIT for step in steps)
+
+
+def _rehearse_steps(
+    scratch: Store, ctx: StepContext, conflicts: Sequence[Conflict], checks: RequestChecks
+) -> Slices[tuple[list[StackProblem], list[str]]]:
+    """Apply the steps to `scratch` in an order that the planner may use. Return the problems and the warnings.
+
+    As in the planner, a step that fails is tried again after the others, since one of them may free a port or quota.
+    """
+    steps = ctx.release.steps
+    problems = [StackProblem(ErrorCode.INVALID.value, conflict.text) for conflict in conflicts]
+    warnings: list[str] = []
+    blocked = {(conflict.kind, conflict.name) for conflict in conflicts}
+    done = {
+        index for index, step in enumerate(steps) if step.verb is StepVerb.WAIT or (step.kind, step.name) in blocked
+    }
+    while ready := list_ready_steps(steps, done, done):
+        errors: dict[int, SwarmError] = {}
+        for index in ready:
+            try:
+                checks.authorize_step(scratch, steps[index], ctx.declaration)
+                changes, step_warnings = build_step_transaction(scratch, ctx, steps[index])
+                _apply(scratch, [changes])
+            except SwarmError as error:
+                errors[index] = error
+            else:
+                warnings += step_warnings
+                done.add(index)
+            yield
+        if len(errors) < len(ready):
+            continue
+        for index, failure in errors.items():
+            step = steps[index]
+            # A service that lacks a network or file whose problem is already listed would only repeat that problem.
+            if failure.code is not ErrorCode.NOT_FOUND or all(kind == "service" for kind, _ in blocked):
+                text = failure.text if step.name in failure.text else f"{step.kind} {step.name}: {failure.text}"
+                problems.append(StackProblem(failure.code.value, text, failure.details.get("hint", "")))
+        blocked |= {(steps[index].kind, steps[index].name) for index in errors}
+        done.update(errors)
+    return problems, warnings
+
+
+def _build_new_stack(view: StoreView, release: Release) -> Stack:
+    """Return the stack object for a first release. Deploying does not make a user the creator of an existing stack."""
+    creator = "" if has_labeled_objects(view, release.stack) else release.author
+    return Stack(release.stack, creator, release.created_at, recorded_version=view.version)
+
+
+def start_release(view: StoreView, proposal: Proposal, ids: IdGenerator) -> tuple[Transaction, ...]:
+    """Return the transactions that store a proposal's release. The last one switches to it, and supersedes a running
+    release. The history must be up to date (see `catch_up_history`).
+    """
+    release = proposal.release
+    assert release is not None, "only a proposal with a release can be started"
+    name, now = release.stack, release.created_at
+    stored, running = view.stacks.get(name), view.stacks.get_running_release(name)
+    stack = stored or _build_new_stack(view, release)
+    changes: list[Change] = []
+    if running is not None:
+        changes += history.end_release(running, ReleaseResult.SUPERSEDED, now)
+        stack = history.track_services(stack, running)
+    parts = history.build_step_parts(proposal.declaration, release.changes, now, ids)
+    changes.append(Create(evolve(release, parts=tuple([part.id for part in parts]))))
+    changes.append((Update if stored else Create)(evolve(stack, release=release.number, applied=())))
+    return history.stage_parts(parts, tuple(changes))
