@@ -14,6 +14,7 @@ from attrs import evolve, fields, frozen
 from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
+from swarm.model.cron.runs import RunState
 from swarm.model.image import format_image_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult
@@ -196,6 +197,9 @@ def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: boo
         return Tone.BUSY, "updating" if update is UpdateState.UPDATING else "rolling back"
     if is_failing and view.desired:
         return Tone.BAD, "keeps failing"
+    last_run = next((run for run in reversed(view.service.runs) if run.number), None)
+    if is_job and last_run is not None and last_run.state is RunState.FAILED:
+        return Tone.BAD, f"run {last_run.number} failed"
     missing = view.desired - view.running - (0 if is_job else view.completed)
     if missing > 0:
         # A service without any task is an outage. A job is only waiting to start.

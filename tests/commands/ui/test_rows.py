@@ -19,6 +19,7 @@ from swarm.commands.ui.rows import (
     build_task_rows,
     group_explanations,
 )
+from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -74,6 +75,16 @@ def test_a_job_is_completed_when_nothing_is_left_to_run() -> None:
     job = evolve(SERVICE, service=evolve(SERVICE.service, spec=evolve(SPEC, mode=ReplicatedJob())))
     assert build_service_row(evolve(job, running=0, desired=0, completed=2)).state == "completed"
     assert build_service_row(evolve(job, running=1, desired=1)).state == "working"
+
+
+def test_job_is_shown_as_failed_until_its_next_run_starts() -> None:
+    runs = (JobRun(1, RunState.FAILED), JobRun(0, RunState.SKIPPED))
+    job = evolve(SERVICE.service, spec=evolve(SPEC, mode=ReplicatedJob()), runs=runs)
+    row = build_service_row(ServiceView(job, 0, 0))
+    assert (row.tone, row.state) == (Tone.BAD, "run 1 failed")
+    assert (
+        build_service_row(ServiceView(evolve(job, runs=(*runs, JobRun(2, RunState.RUNNING))), 1, 1)).state == "working"
+    )
 
 
 def task(state: TaskState, desired: TaskState = TaskState.RUNNING, **status: object) -> TaskView:
