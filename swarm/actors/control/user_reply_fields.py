@@ -357,7 +357,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     TaskAddress: _build_field_rules("network address address_ipv6"),
     ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),
     SlotExplanation: _build_field_rules("task placed", text=filter_text, advice=filter_text, nodes=_filter_texts),
-    TaskView: _build_field_rules("task service_name node_name image name set_aside usage"),
+    TaskView: _build_field_rules("task service_name node_name image name set_aside usage is_node_down"),
     Task: _build_field_rules(
         "id service_id revision slot node_id desired status created_at job_iteration generic reason version origin "
         "restarts start_after last_program prefetch",
@@ -553,7 +553,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "subject action id name at by attributes born_at index number output", text=filter_text, output_note=filter_text
     ),
     ClusterChanges: _build_field_rules(
-        "nodes services tasks gone begins more now failing usages unreachable_tasks releases", events=_filter_events
+        "nodes services tasks gone begins more now failing usages releases", events=_filter_events
     ),
     WhatIfResult: _build_field_rules(
         "tasks ending staying outages managers managers_left left_out failovers moves finishing"

@@ -74,7 +74,9 @@ def build_task_view(view: StoreView, task: Task) -> TaskView:
     part = spec.format_task_suffix(task.slot, node) if spec is not None else task.slot or node
     if task.prefetch is not None and task.prefetch.registry_auth:  # only the task's node needs the credentials
         task = evolve(task, prefetch=evolve(task.prefetch, registry_auth=""))
-    return TaskView(task, service, node, describe_workload(spec), f"{service}.{part}")
+    host = view.node(task.node_id) if task.is_on_node else None
+    is_node_down = host is not None and host.status.state is NodeState.DOWN
+    return TaskView(task, service, node, describe_workload(spec), f"{service}.{part}", is_node_down=is_node_down)
 
 
 def build_task_view_with_fallback(view: StoreView, task: Task) -> TaskView:

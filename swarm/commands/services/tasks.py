@@ -23,6 +23,8 @@ from swarm.wire.messages.usage import GetUsage
 
 USAGE_TIMEOUT_S = 5.0
 
+NODE_DOWN_TEXT = "its node is down"
+
 
 def list_tasks(context: Context, service: str, node: str, all: bool, now: float) -> None:
     """List the tasks of a service, of a node, or of the whole cluster. Only live tasks are listed unless `all` is set."""
@@ -49,7 +51,7 @@ def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     yield "Desired state", task.desired.name.lower()
     yield "Current state", format_state(view, now)
     yield "Message", status.message
-    yield "Error", status.error
+    yield "Error", NODE_DOWN_TEXT if view.is_node_down else status.error
     yield "Exit code", "" if status.exit_code is None else str(status.exit_code)
     yield "Process", str(status.pid) if status.pid else ""
     yield "Handle", status.handle
@@ -94,7 +96,7 @@ def _build_task_rows(views: Sequence[TaskView], now: float, context: Context) ->
             _format_node(view, context),
             task.desired.name.capitalize(),
             format_state(view, now),
-            task.status.error or _describe_wait_reason(view, now),
+            NODE_DOWN_TEXT if view.is_node_down else task.status.error or _describe_wait_reason(view, now),
             format_published_ports(task.status),
             *(format_usage(view.usage) if is_measured else ()),
         )

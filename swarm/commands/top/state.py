@@ -15,7 +15,7 @@ from swarm.commands.ui.rows import (
     build_event_row,
     build_node_row,
     build_service_rows,
-    build_task_rows,
+    build_task_row,
 )
 from swarm.model.usage import TaskUsage
 from swarm.wire.messages.overview import ClusterChanges
@@ -46,7 +46,7 @@ class TopState:
         if not self.is_whole and self.events:
             known_until = self.events[-1].at  # After a reconnect, earlier events are sent again.
         self.services |= {row.id: row for row in build_service_rows(item)}
-        self.tasks |= {row.id: row for row in build_task_rows(item)}
+        self.tasks |= {view.task.id: build_task_row(view) for view in item.tasks}
         self.nodes |= {view.node.id: build_node_row(view) for view in item.nodes}
         self.events.extend(build_event_row(event) for event in item.events if event.at > known_until)
         self.usages |= {usage.task_id: usage for usage in item.usages}

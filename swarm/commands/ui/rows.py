@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from attrs import evolve, fields, frozen
 
 from swarm.commands.common.output import format_size
-from swarm.commands.services.tasks import format_cpu, format_published_ports
+from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
 from swarm.model.cron.runs import RunState
 from swarm.model.image import format_image_name
@@ -266,15 +266,6 @@ _TASK_TONES = {
 }
 
 
-def build_task_rows(changes: ClusterChanges) -> list[TaskRow]:
-    """Build the rows for the tasks in a stream item. The state of a task on a down node is shown as unknown."""
-    unreachable = frozenset(changes.unreachable_tasks)
-    return [
-        evolve(row, tone=Tone.WAITING, state="unknown", note="its node is down") if row.id in unreachable else row
-        for row in map(build_task_row, changes.tasks)
-    ]
-
-
 def build_task_row(view: TaskView) -> TaskRow:
     task, status = view.task, view.task.status
     state, reason = _format_enum(status.state), "" if task.reason is None else task.reason.text
@@ -282,7 +273,7 @@ def build_task_row(view: TaskView) -> TaskRow:
     if not task.is_live and not status.state.is_terminal:
         state = "stopping"
     is_stopping = state == "stopping"
-    return TaskRow(
+    row = TaskRow(
         id=task.id,
         name=view.name,
         tone=Tone.WAITING if is_waiting else Tone.BUSY if is_stopping else _TASK_TONES.get(status.state, Tone.BUSY),
@@ -297,6 +288,7 @@ def build_task_row(view: TaskView) -> TaskRow:
         runs=format_image_name(view.image),
         ports=format_published_ports(status),
     )
+    return evolve(row, tone=Tone.WAITING, state="unknown", note=NODE_DOWN_TEXT) if view.is_node_down else row
 
 
 def build_node_row(view: NodeView) -> NodeRow:
@@ -403,7 +395,7 @@ def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
     return {
         "nodes": [row_to_dict(build_node_row(view)) for view in changes.nodes],
         "services": [row_to_dict(row) for row in build_service_rows(changes)],
-        "tasks": [row_to_dict(row) for row in build_task_rows(changes)],
+        "tasks": [row_to_dict(build_task_row(view)) for view in changes.tasks],
         "releases": [row_to_dict(build_release_row(summary)) for summary in changes.releases],
         "events": [row_to_dict(build_event_row(event)) for event in changes.events],
         "usages": [build_usage_document(usage) for usage in changes.usages],

@@ -62,6 +62,8 @@ class TaskView:
     """
     usage: TaskUsage | None = None
     """The task's resource usage, filled in by the command that displays it."""
+    is_node_down: bool = False
+    """Whether the task has not finished and its node is down, so that its last reported state may be stale."""
 
 
 @frozen

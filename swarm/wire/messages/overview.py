@@ -47,8 +47,6 @@ class ClusterChanges:
     """The IDs of the services whose tasks keep failing."""
     usages: tuple[TaskUsage, ...] = ()
     """The resource usage samples taken since the previous item."""
-    unreachable_tasks: tuple[str, ...] = ()
-    """The IDs of the unfinished tasks in `tasks` whose node is down, so that their last reported state may be stale."""
     releases: tuple[ReleaseSummary, ...] = ()
 
 

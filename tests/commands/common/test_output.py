@@ -91,6 +91,12 @@ def test_removed_node_is_shown_by_its_id_prefix(capsys: pytest.CaptureFixture[st
     assert f" {gone} " in capsys.readouterr().out
 
 
+def test_running_task_on_a_down_node_is_marked(capsys: pytest.CaptureFixture[str]) -> None:
+    task = Task(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), status=TaskStatus(TaskState.RUNNING))
+    print_tasks(Context(""), [TaskView(task, "web.1", "w1", "sleep", is_node_down=True)], 1000.0)
+    assert "its node is down" in capsys.readouterr().out
+
+
 def test_a_table_without_rows_keeps_its_header() -> None:
     assert fit_table(TABLE[:1], 10) == TABLE[:1]
 

@@ -16,7 +16,6 @@ from swarm.commands.ui.rows import (
     build_release_row,
     build_service_row,
     build_task_row,
-    build_task_rows,
     group_explanations,
 )
 from swarm.model.cron.runs import JobRun, RunState
@@ -106,7 +105,7 @@ def test_task_row_state_and_tone() -> None:
 
 
 def test_task_on_a_down_node_is_not_shown_as_running() -> None:
-    (row,) = build_task_rows(ClusterChanges(tasks=(task(TaskState.RUNNING),), unreachable_tasks=("t",)))
+    row = build_task_row(evolve(task(TaskState.RUNNING), is_node_down=True))
     assert (row.tone, row.state, row.note) == (Tone.WAITING, "unknown", "its node is down")
 
 

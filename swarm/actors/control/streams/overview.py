@@ -149,7 +149,6 @@ def build_change_items(
             begins=is_initial and not start,
             more=end < len(ids),
             failing=tuple(id for id, obj in objects if isinstance(obj, Service) and _is_failing(view, obj, now)),
-            unreachable_tasks=tuple(id for id, obj in objects if isinstance(obj, Task) and _is_unreachable(view, obj)),
             releases=tuple(_summarize_release(view, obj) for _, obj in objects if isinstance(obj, Release)),
             now=now,
         )
@@ -175,11 +174,6 @@ def _summarize_release(view: StoreView, release: Release) -> ReleaseSummary:
 
 def _is_failing(view: StoreView, service: Service, now: Instant) -> bool:
     return render_or_fall_back(service.id, lambda: is_failing_repeatedly(view, service, now), lambda reason: False)
-
-
-def _is_unreachable(view: StoreView, task: Task) -> bool:
-    node = view.node(task.node_id) if task.is_on_node else None
-    return node is not None and node.status.state is NodeState.DOWN
 
 
 def _count_ids_that_fit_in_item(view: StoreView, ids: Sequence[tuple[Kind, str]]) -> int:

@@ -53,7 +53,7 @@ class ReaderState:
                 self.views = {}
             self.views |= {view.node.id: view for view in item.nodes}
             self.views |= {view.service.id: view for view in item.services}
-            self.views |= {view.task.id: (view, view.task.id in item.unreachable_tasks) for view in item.tasks}
+            self.views |= {view.task.id: view for view in item.tasks}
             self.views |= {summary.release.id: summary for summary in item.releases}
             for id in item.gone:
                 self.views.pop(id, None)
@@ -126,11 +126,11 @@ def test_running_task_is_sent_again_when_its_node_goes_down() -> None:
     world = World()
     task = world.task(world.service(web()), 1, node_id=world.node("a"))
     world.store.apply([(Advance(task, status=TaskStatus(TaskState.RUNNING)),)], Version(10_000))
-    for version, which, unreachable in ((10_001, 0, (task,)), (10_002, 1, ())):
+    for version, which, is_down in ((10_001, 0, True), (10_002, 1, False)):
         touched = DirtyIds()
         touched.add(world.store, world.store.apply([tuple(make_change(world, 0, which))], Version(version))[1])
         (item,) = build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW)
-        assert (len(item.tasks), item.unreachable_tasks) == (1, unreachable)
+        assert [view.is_node_down for view in item.tasks] == [is_down]
 
 
 def test_releases_are_followed_from_creation_to_removal() -> None:
