@@ -58,6 +58,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "top": LazyCommand("watching", "Show a live view of the cluster in the terminal."),
         "exec": LazyCommand("exec", "Execute a command in a running task on any node."),
         "cp": LazyCommand("exec", "Copy files between a task and the local filesystem."),
+        "port-forward": LazyCommand("port_forward", "Forward local ports to a running task on any node."),
         "stop": LazyCommand("local", "Stop this machine's daemon; its tasks keep running."),
         "leave": LazyCommand("local", "Leave the cluster, stopping this node's tasks and erasing its state."),
         "unit": LazyCommand("local", "Print a systemd unit that starts this machine's node at boot."),

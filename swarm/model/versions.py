@@ -126,6 +126,8 @@ support it.
 """
 IMAGE_UPLOADS_VERSION = 9
 """The version that added image uploads over a login, and the platforms and additional names of a node's images."""
+PORT_FORWARD_VERSION = 9
+"""The version that added port forwarding. The task's node and each manager on the route need to support it."""
 VERSION = RELEASES_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -215,6 +217,8 @@ def compute_message_version(message: object) -> int:
         return _compute_settings_version(settings)
     if isinstance(spec, CsiVolumeSpec):
         return CSI_VOLUMES_VERSION
+    if hasattr(getattr(message, "wanted", None), "port"):  # an exec request that forwards a port
+        return PORT_FORWARD_VERSION
     if getattr(message, "quota", None):  # a request that changes a user
         return ACCESS_CONTROL_VERSION
     if getattr(message, "template", None) or getattr(message, "driver", None):  # a request for a secret or config

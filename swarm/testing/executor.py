@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 import trio
+import trio.testing
 from attrs import define, evolve, field
 
 from swarm.executors.base import (
@@ -212,6 +213,11 @@ class SimulatedController:
     async def copy(self, copy: FileCopySpec) -> SimulatedProgram:
         """Start a `SimulatedProgram` in place of a file copy."""
         return await self.run_program(ExecSpec(()))
+
+    async def connect_to_port(self, port: int) -> trio.abc.HalfCloseableStream:
+        """Return a connection that echoes what is sent, and ends its output when the input ends."""
+        self._machine.ask()
+        return trio.StapledStream(*trio.testing.lockstep_stream_one_way_pair())
 
     async def file_stat(self, path: str) -> FileStat | None:
         """Return None, because simulated tasks have no file system."""

@@ -20,6 +20,7 @@ from swarm.ports.network.net import Transport
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
+from swarm.runtime.ref import DEFAULT_STREAM_WINDOW
 from swarm.wire.calls import IncomingCall, RequestHandler
 from swarm.wire.client import NoDaemon, make_connect_error
 from swarm.wire.codec import get_declaration
@@ -51,9 +52,9 @@ class DaemonLink:
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         return await self._link.ref(get_declaration(request).to).ask(request, timeout_s=timeout_s)
 
-    def stream(self, request: Subscribe[T]) -> RemoteStream[T]:
+    def stream(self, request: Subscribe[T], *, window: int = DEFAULT_STREAM_WINDOW) -> RemoteStream[T]:
         """Return a context manager that yields the stream's items. Exiting it cancels the stream."""
-        return self._link.ref(get_declaration(request).to).stream(request)
+        return self._link.ref(get_declaration(request).to).stream(request, window=window)
 
 
 @asynccontextmanager

@@ -15,7 +15,10 @@ from swarm.plan.audit.backlog import (
     AUDIT_RECORDS_PER_S,
     BACKLOG_RECORDS_MAX,
     BUCKET_SWEEP_THRESHOLD,
+    REPEAT_INTERVAL_S,
+    REPEAT_KEYS_MAX,
     AuditBacklog,
+    RepeatFilter,
     TokenBuckets,
 )
 from swarm.plan.audit.query import AuditQuery, matches_audit_query, select_records
@@ -85,3 +88,12 @@ def test_limit_keeps_the_newest_records_of_all_pages(times, limit):
     expected = sorted(at for page in times for at in page if at >= 10)
     assert [record.at for record in found] == expected[-limit:]
     assert len(found) + omitted == len(expected)
+
+
+def test_repeated_request_is_recorded_again_after_the_interval_or_once_forgotten() -> None:
+    repeats = RepeatFilter()
+    repeats.add("a", 0.0)
+    assert repeats.is_repeat("a", REPEAT_INTERVAL_S - 1) and not repeats.is_repeat("a", REPEAT_INTERVAL_S)
+    for number in range(REPEAT_KEYS_MAX):
+        repeats.add(number, 0.0)
+    assert repeats.is_repeat(0, 0.0) and not repeats.is_repeat("a", 0.0)

@@ -151,6 +151,7 @@ REQUEST_ALLOW_LIST = AllowList({
     },
     FileCopySpec: allow_fields("path is_written keeps_owners"),
     exec.FindFile: allow_fields("path"),
+    exec.PortConnection: allow_fields("port is_check"),
     exec.EngineConnection: {},
     # `_check_image_upload` checks `name`, and `_check_image_owner` checks `digest`. The manager accepts an `upload_id`
     # only from the user who opened the upload.
@@ -259,11 +260,15 @@ def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
             raise
         service = owner
     name = service.spec.name
-    require_name_ownership(user, name, "run programs in")
+    # A forwarded port reaches what an exec process could reach: the host's ports, if the task shares its network.
+    action = (
+        "forward ports of" if isinstance(getattr(message, "wanted", None), exec.PortConnection) else "run programs in"
+    )
+    require_name_ownership(user, name, action)
     for spec in list_running_specs(view, service):
-        refuse_requirements(user, find_root_access(view, user, spec), f"run programs in {name}, whose tasks have")
+        refuse_requirements(user, find_root_access(view, user, spec), f"{action} {name}, whose tasks have")
         if revoked := find_new_requirements(view, user, spec, service.spec):
-            text = f"{user.name} may not run programs in {name} while its old tasks still have {revoked[0].option}"
+            text = f"{user.name} may not {action} {name} while its old tasks still have {revoked[0].option}"
             raise SwarmError(
                 ErrorCode.DENIED, text, {"hint": f"check the update's progress with `swarm svc ps {name}`"}
             )

@@ -32,6 +32,8 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.versions import PORT_FORWARD_VERSION
+from swarm.plan.audit.backlog import RepeatFilter
 from swarm.plan.exec import can_exec, find_local_tasks, format_command, select_exec_task
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, handles
@@ -43,6 +45,7 @@ from swarm.wire.messages.exec import (
     ExecInput,
     ExecOperation,
     ExecOutput,
+    PortConnection,
     ReadExecInput,
     RecordExec,
     RunExec,
@@ -75,6 +78,7 @@ class ExecRelay(Actor):
         """The exec input streams that pass through this node, keyed by session name. Each stream can be read only once,
         by any caller who knows the session's random name.
         """
+        self._recorded_forwards = RepeatFilter()
 
     # --- requests ----------------------------------------------------------------------------------------------------
     @handles(RunExec)
@@ -134,6 +138,8 @@ class ExecRelay(Actor):
             if manager is None
             else await self._find_task(manager, request, caller)
         )
+        if manager is not None and isinstance(request.wanted, PortConnection):
+            require_port_forward_support(manager.view(), task.node_id)
         if manager is not None:
             self._record_exec(task, request.wanted, caller)
         inbox = request.inbox if caller.role == PeerRole.LOCAL.value else ""
@@ -232,6 +238,11 @@ class ExecRelay(Actor):
                 text = format_command(command)
             case FileCopySpec(path=path, is_written=is_written):
                 text = f"copies files {'to' if is_written else 'from'} {path}"
+            case PortConnection(port=port):
+                text, key = f"forwards port {port}", (caller, task.id, port)
+                if self._recorded_forwards.is_repeat(key, trio.current_time()):
+                    return
+                self._recorded_forwards.add(key, trio.current_time())
             case _:
                 return
         log.info("exec in task %s: %s", task.id, text)
@@ -243,6 +254,14 @@ class ExecRelay(Actor):
             await self._node.router.local("control").ask(request, timeout_s=RECORD_EXEC_TIMEOUT_S)
         except SwarmError as error:
             log.warning("could not record an exec event for task %s: %s", request.task_id, error.text)
+
+
+def require_port_forward_support(view: StoreView, node_id: NodeId) -> None:
+    """Raise PRECONDITION if the node runs a version that cannot forward ports."""
+    node = view.node(node_id)
+    if node is not None and node.description.version < PORT_FORWARD_VERSION:
+        text = f"the task is on node {format_node_name(view, node_id)}, whose version of swarm cannot forward ports"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade that node, or name a task on another node"})
 
 
 def resolve_exec_task(view: StoreView, name_or_id: str, local_node_id: NodeId) -> Task:

@@ -11,12 +11,13 @@ from functools import partial
 import trio
 from attrs import define
 
+from swarm.actors.exec.port_forward import forward_port
 from swarm.executors.exec import ExecOutputCallback, ExecProcess, ExecSpec, FileCopySpec, StreamOnlyMixin, SupportsExec
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
 from swarm.runtime.scope import run_shielded
-from swarm.wire.messages.exec import EngineConnection, ExecInput, ExecOperation, ExecOutput, FindFile
+from swarm.wire.messages.exec import EngineConnection, ExecInput, ExecOperation, ExecOutput, FindFile, PortConnection
 
 CHUNK_BYTES = 64 * 1024
 EngineDialFunction = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
@@ -40,6 +41,8 @@ async def run_local_exec(
             if stream is None:
                 raise SwarmError(ErrorCode.PRECONDITION, "no Docker Engine is responding on this node")
             program: ExecProcess = _EngineConnectionAdapter(stream)
+        case PortConnection():
+            return await forward_port(operation, controller, input_stream, sink)
         case FindFile(path=path):
             assert controller is not None, "a task controller is required to look up a file"
             return await sink.send(ExecOutput(exit_code=0, found=await controller.file_stat(path)))

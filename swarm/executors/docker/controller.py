@@ -53,6 +53,7 @@ from swarm.executors.docker.inspection import (
 from swarm.executors.docker.inspection import get_container_root_ids as get_container_root_ids  # released here
 from swarm.executors.docker.inspection import get_health_retries as get_health_retries  # released here
 from swarm.executors.docker.output import ContainerOutput, LogBuffer
+from swarm.executors.docker.port_forward import connect_to_container
 from swarm.executors.docker.redaction import redact_share_credentials
 from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
 from swarm.executors.docker.sidecars import make_sidecar_target
@@ -279,6 +280,10 @@ class DockerController:
         return mounts.list_tmpfs_below(
             await resolve_visible_path(self._services.programs.engine, self._name, mounts, path)
         )
+
+    @_redact_errors
+    async def connect_to_port(self, port: int) -> trio.SocketStream:
+        return await connect_to_container(await self._inspect(), port)
 
     # --- helpers ---------------------------------------------------------------------------------------------------
     def _redact(self, text: str) -> str:

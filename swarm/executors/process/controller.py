@@ -26,6 +26,7 @@ from swarm.executors.base import (
 )
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.executors.files import UNCHANGED_ID, apply_file_permissions, grant_directory_access
+from swarm.executors.port_forward import LOOPBACK_ADDRESSES, connect_to_task
 from swarm.executors.process.disk_state import TaskDiskState
 from swarm.executors.process.health import HealthProbe, has_health_command, resolve_health_timing
 from swarm.executors.process.launch import LaunchParameters, parse_stop_signal
@@ -158,6 +159,11 @@ class ProcessController:
 
     async def file_stat(self, path: str) -> FileStat | None:
         return self._exec_runner.file_stat(path)
+
+    async def connect_to_port(self, port: int) -> trio.SocketStream:
+        """Connect to a port on the node's loopback interface, which the task shares."""
+        self._check_task_is_running()
+        return await connect_to_task(LOOPBACK_ADDRESSES, port)
 
     def _check_task_is_running(self) -> None:
         if self._disk_state.find_live_shell() is None:

@@ -25,6 +25,9 @@ is no leader.
 BATCH_RECORDS_MAX: Final = 100
 """The maximum number of records in one Raft entry."""
 BUCKET_SWEEP_THRESHOLD: Final = 1024
+REPEAT_INTERVAL_S: Final = 600.0
+"""Seconds for which one record stands for all connections of a forwarded port."""
+REPEAT_KEYS_MAX: Final = 1024
 
 CoalescingKey: TypeAlias = tuple[object, ...]
 
@@ -49,6 +52,25 @@ class TokenBuckets:
             self._full_at = {key: full_at for key, full_at in self._full_at.items() if full_at > now_s}
             self._sweep_at = max(BUCKET_SWEEP_THRESHOLD, 2 * len(self._full_at))
         return True
+
+
+@define(eq=False)
+class RepeatFilter:
+    """Remembers which requests were recorded in the last `REPEAT_INTERVAL_S`. A forgotten request is recorded again."""
+
+    _recorded_at: dict[object, float] = field(factory=dict)
+    """The time of each key's last record, oldest first."""
+
+    def is_repeat(self, key: object, now_s: float) -> bool:
+        """Return whether a recent record stands for this request too."""
+        return key in self._recorded_at and now_s - self._recorded_at[key] < REPEAT_INTERVAL_S
+
+    def add(self, key: object, now_s: float) -> None:
+        """Remember that the request was recorded."""
+        self._recorded_at.pop(key, None)
+        self._recorded_at[key] = now_s
+        if len(self._recorded_at) > REPEAT_KEYS_MAX:
+            del self._recorded_at[next(iter(self._recorded_at))]
 
 
 @define(eq=False)

@@ -12,6 +12,7 @@ from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesIm
 from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
+from swarm.executors.port_forward import SupportsPortForward
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor
@@ -27,6 +28,7 @@ class SimController:
     shutdown = make_revocable_method(Controller.shutdown)
     terminate = make_revocable_method(Controller.terminate)
     run_program = make_revocable_method(SupportsExec.run_program)
+    connect_to_port = make_revocable_method(SupportsPortForward.connect_to_port)
     copy = make_revocable_method(SupportsExec.copy)
     file_stat = make_revocable_method(SupportsExec.file_stat)
     remove = make_revocable_method(Controller.remove)

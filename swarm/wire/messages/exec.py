@@ -17,6 +17,9 @@ from swarm.model.union_tags import union_tag
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, USERS, At, Lane, wire_message
 
+PORT_CHUNK_BYTES = 32 * 1024
+"""The maximum size of one chunk of a forwarded TCP connection."""
+
 
 @union_tag("FindFile")
 @frozen
@@ -34,7 +37,21 @@ class EngineConnection:
     """
 
 
-ExecOperation: TypeAlias = ExecSpec | FileCopySpec | FindFile | EngineConnection
+@union_tag("PortConnection")
+@frozen
+class PortConnection:
+    """A request for a TCP connection to a port of the task. It names no host, so it cannot reach beyond the task.
+
+    The directions end independently: the input with `is_end`, and the output with exit code 0. An output stream that
+    ends without that exit code means that the connection was reset.
+    """
+
+    port: int
+    is_check: bool = False
+    """Whether to check only that the port could be forwarded, without connecting to it."""
+
+
+ExecOperation: TypeAlias = ExecSpec | FileCopySpec | FindFile | EngineConnection | PortConnection
 
 
 @frozen

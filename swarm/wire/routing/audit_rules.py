@@ -16,7 +16,7 @@ from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention
 from swarm.plan.exec import format_command
-from swarm.wire.messages.exec import FindFile
+from swarm.wire.messages.exec import FindFile, PortConnection
 
 COMMAND_ARGS_MAX: Final = 100
 """The maximum number of command arguments that are examined. A record keeps fewer."""
@@ -44,6 +44,8 @@ class AuditOperation:
     detail: str = ""
     timing: AuditTiming = AuditTiming.TRANSACTION
     retention: Retention = Retention.CHANGES
+    is_repetitive: bool = False
+    """Whether one command sends this request many times, so that a recent record from the same client is enough."""
 
 
 AuditRule: TypeAlias = Callable[[Any], AuditOperation]
@@ -88,6 +90,9 @@ def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
             return describe_access(f"{kind}.exec", name, detail=options + format_command(command[:COMMAND_ARGS_MAX]))
         case FileCopySpec(path=path, is_written=is_written):
             return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)
+        case PortConnection(port=port, is_check=is_check):  # each command begins with a check, which is always recorded
+            access = describe_access(f"{kind}.port-forward", name, detail=f"port {port}")
+            return evolve(access, is_repetitive=not is_check)
         case FindFile(path=path):  # one step of a file copy
             return AuditOperation(f"{kind}.stat", _format_object_names(kind, [name]), path, AuditTiming.NEVER)
     return describe_access(f"{kind}.connect-engine", name)

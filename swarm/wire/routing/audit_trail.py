@@ -27,7 +27,14 @@ from swarm.ca.identity import PeerRole
 from swarm.model.audit import AuditedRequest, AuditRecord, AuditResult, Retention, format_record, sanitize_record
 from swarm.model.ids import Instant, NodeId
 from swarm.model.users import USER_PREFIX
-from swarm.plan.audit.backlog import BATCH_RECORDS_MAX, AuditBacklog, CoalescingKey, TokenBuckets
+from swarm.plan.audit.backlog import (
+    BATCH_RECORDS_MAX,
+    AuditBacklog,
+    CoalescingKey,
+    RepeatFilter,
+    TokenBuckets,
+    build_coalescing_key,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Ref
 from swarm.wire.local import LOCAL_SOCKET_USER_PREFIX
@@ -89,6 +96,7 @@ class AuditTrail:
         """An event for each record that a request is waiting on, keyed by the record's coalescing key. The event is set
         after the record is committed, or after a failed attempt.
         """
+        self._repeats = RepeatFilter()
         self._urgent_buckets = TokenBuckets(URGENT_RECORDS_BURST, URGENT_RECORDS_PER_S)
         self._urgent = trio.Event()
         """The event that triggers the next batch without waiting for the batch interval."""
@@ -186,6 +194,9 @@ class AuditTrail:
         if self._find_leader is None:
             return
         record = sanitize_record(self._build_record(caller, operation, AuditResult.ALLOWED))
+        repeat_key = record.source, *build_coalescing_key(record)
+        if operation.is_repetitive and self._repeats.is_repeat(repeat_key, trio.current_time()):
+            return
         self._require_audit_log_space(record)
         key = self._backlogs[record.retention].add(record)
         is_user = caller.role == PeerRole.PERSON.value
@@ -197,6 +208,7 @@ class AuditTrail:
             log.info("audit: %s", format_record(record))
             self._enqueue_record(record)
             return
+        self._repeats.add(repeat_key, trio.current_time())
         committed = self._waiters.setdefault(key, trio.Event())
         if not is_user or self._urgent_buckets.take(record.principal, trio.current_time()):
             self._urgent.set()
