@@ -63,7 +63,8 @@ class CredentialUsageRecorder:
 
         async def fetch_uses(actor: Ref) -> None:
             with suppress(SwarmError):  # the manager is unreachable, or older
-                uses.extend(await actor.ask(GetCredentialUses(), timeout_s=GATHER_TIMEOUT_S))
+                remembered = await actor.ask(GetCredentialUses(), timeout_s=GATHER_TIMEOUT_S)
+                uses.extend(remembered)
 
         async with trio.open_nursery() as nursery:
             for actor in self._manager.list_manager_actors("people"):

@@ -20,11 +20,11 @@ from swarm.ca.tokens import (
     parse_access_token,
     parse_token,
 )
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant
 from swarm.model.objects import Cluster
 from swarm.model.text.quote import quote_input
 from swarm.model.users import AccessToken, User
-from swarm.runtime.errors import ErrorCode, SwarmError
 
 LIFETIME_MIN_S = 60.0
 LIFETIME_MAX_S = 730 * 86400.0
