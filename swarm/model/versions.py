@@ -11,7 +11,7 @@ from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_p
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.failures import TaskFailure
-from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
+from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Volume
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -108,6 +108,8 @@ An older node runs confined tasks without checking them.
 """
 TASK_FAILURES_VERSION = 9
 """The version that added the records of failed tasks. Older managers do not know these objects."""
+DORMANT_JOBS_VERSION = 9
+"""The version that added dormant jobs. An older manager would drop the flag, and run the job once it leads."""
 JOB_TIME_LIMIT_VERSION = 9
 """The version that added time limits for job runs. Only managers need to support it."""
 PREFETCH_VERSION = 9
@@ -305,6 +307,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 )
             if isinstance(change.object, Volume):
                 version = max(version, _compute_volume_version(change.object))
+            if isinstance(change.object, Service) and change.object.is_dormant:
+                version = max(version, DORMANT_JOBS_VERSION)
             if isinstance(change.object, TaskFailure):
                 version = max(version, TASK_FAILURES_VERSION)
             if isinstance(change.object, Alert | Webhook):

@@ -22,6 +22,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import EndpointMode, TaskState
+from swarm.model.versions import DORMANT_JOBS_VERSION, compute_transaction_version
 from swarm.plan.cron import history
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.requests.services import create_service, update_service
@@ -193,3 +194,10 @@ def test_simulator_reports_a_run_that_nobody_asked_for(bug: str | None, monkeypa
     world.declare(make_job_spec(None))
     world.run()
     assert bool(violations) is (bug is not None)
+
+
+def test_removing_a_schedule_needs_managers_that_keep_the_job_dormant() -> None:
+    world = world_with_job()
+    job = world.service()
+    removal = update_service(world.store, job.id, job.version, make_job_spec(None), NodeId("m"), world.now)
+    assert compute_transaction_version(removal) == DORMANT_JOBS_VERSION
