@@ -12,7 +12,6 @@ from collections.abc import Collection, Generator
 from itertools import chain
 from typing import TypeAlias
 
-from swarm.model.cron.runs import RunState
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
@@ -26,7 +25,7 @@ from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_st
 from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import describe_termination
-from swarm.plan.services.revise import can_roll_back
+from swarm.plan.services.revise import can_roll_back, has_failed_since_update
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
 
@@ -103,7 +102,7 @@ def _examine_service(
         text = "the schedule is paused" if service.spec.schedule.is_paused else "runs on its schedule"
         return ServiceProgress(service_id, _MODE_NAMES[type(service.spec.mode)], 0, 0, True, text=text)
     if service.is_dormant:
-        return _build_dormant_progress(service)
+        return _build_dormant_progress(view, service)
     tasks = yield from list_tasks_in_slices(view, service_id)
     is_steady = view.get_task_change_count(service_id) == changes
     ctx = ServiceContext(PlanDraft(view, now, _FailingIdGenerator()), service)
@@ -193,13 +192,19 @@ def list_tasks_in_slices(view: StoreView, service_id: ServiceId) -> Slices[list[
     return tasks
 
 
-def _build_dormant_progress(job: Service) -> ServiceProgress:
+def _build_dormant_progress(view: StoreView, job: Service) -> ServiceProgress:
     """Return the progress of a dormant job. It has converged, unless a run has failed since the job was last changed."""
     mode = _MODE_NAMES[type(job.spec.mode)]
-    for run in job.runs:
-        if run.state is RunState.FAILED and run.ended_at > job.updated_at:
-            return ServiceProgress(job.id, mode, 0, 0, False, failed=True, text=f"run {run.number} {run.note}")
-    return ServiceProgress(job.id, mode, 0, 0, True, text="runs on demand")
+    if not has_failed_since_update(job):
+        return ServiceProgress(job.id, mode, 0, 0, True, text="runs on demand")
+    run = next(run for run in reversed(job.runs) if run.number)
+    unfinished = (
+        task.id
+        for task in view.tasks_of_service(job.id)
+        if task.job_iteration == run.number - 1 and task.status.state is not TaskState.COMPLETE
+    )
+    text = f"run {run.number} {run.note}"
+    return ServiceProgress(job.id, mode, 0, 0, False, failed=True, text=text, failed_task=next(unfinished, TaskId("")))
 
 
 def _build_removal_progress(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:

@@ -9,7 +9,12 @@ from attrs import evolve
 
 from swarm.commands.services.cron import apply_schedule_flags, format_schedule
 from swarm.commands.services.spec import build_new_spec
-from swarm.model.specs import CronSchedule, OverlapPolicy, ReplicatedJob
+from swarm.commands.tables import format_status
+from swarm.model.cron.runs import JobRun, RunState
+from swarm.model.ids import ServiceId
+from swarm.model.objects import Service
+from swarm.model.specs import CronSchedule, OverlapPolicy, ProcessSpec, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.wire.messages.control import ServiceView
 
 NIGHTLY = CronSchedule("0 3 * * *", "Europe/Berlin", OverlapPolicy.QUEUE, 600.0)
 
@@ -58,3 +63,19 @@ def test_time_zone_prefix_sets_the_time_zone(prefix: str) -> None:
     assert apply_schedule_flags(flags, None) == CronSchedule("30 4 * * *", "Europe/Oslo")
     with pytest.raises(ValueError, match="different time zones"):
         apply_schedule_flags({**flags, "time_zone": "UTC"}, None)
+
+
+@pytest.mark.parametrize(
+    ("run", "status"),
+    [
+        (JobRun(1, RunState.FAILED, exit_code=1), "failed: run 1, exit code 1"),
+        (
+            JobRun(2, RunState.FAILED, note="exceeded the time limit of 1h"),
+            "failed: run 2, exceeded the time limit of 1h",
+        ),
+        (JobRun(1), "0/1 running (0/1 completed)"),
+    ],
+)
+def test_status_of_a_failed_job_does_not_say_running(run: JobRun, status: str) -> None:
+    job = Service(ServiceId("s"), ServiceSpec("job", TaskSpec(ProcessSpec(("true",))), ReplicatedJob()), runs=(run,))
+    assert format_status(ServiceView(job, 0, 1)) == status

@@ -69,7 +69,8 @@ def test_waiting_command_and_dependent_service_see_the_failure() -> None:
     world.pass_time(600)
     progress = service_progress(world.store, world.service().id, world.now)
     assert (progress.failed, progress.text) == (True, f"run 1 {NOTE}")
-    assert NOTE in world.tasks("shop")[0].status.error
+    assert progress.failed_task == world.tasks()[0].id
+    assert world.tasks("shop")[0].waits_for == "web: run 1 failed"
 
 
 def test_run_that_completed_while_there_was_no_leader_does_not_fail() -> None:
