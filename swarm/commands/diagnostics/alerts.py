@@ -33,7 +33,8 @@ def list_webhooks(context: Context, now: float) -> None:
     header = ("NAME", "STATE", "PENDING", "LAST DELIVERY", "ERROR")
     rows = partial(map, partial(_build_webhook_row, now))
     keys = {"name": lambda webhook: [webhook.name], "state": lambda webhook: [_get_webhook_state(webhook)]}
-    listing.show_list(context, context.ask(ListWebhooks()), Listing(header, rows, lambda webhook: webhook.name, keys))
+    webhooks = context.ask(ListWebhooks())
+    listing.show_list(context, webhooks, Listing(header, rows, lambda webhook: webhook.name, keys))
 
 
 def _get_webhook_state(webhook: WebhookView) -> str:
@@ -54,6 +55,7 @@ def send_test_alert(context: Context, names: Sequence[str]) -> None:
     lines = [f"{result.name}: {result.error or 'delivered'}" for result in results]
     context.show(results, [result.name for result in results if not result.error], lambda: output.print_lines(lines))
     if failed := [result.name for result in results if result.error]:
+        output.flush_stdout()  # the reasons come before the summary, also in a pipe
         hint = "the leader sends the request, so every manager must be able to reach the URL"
         exit_with_error(f"the test message did not reach {', '.join(failed)}", hint=hint)
 

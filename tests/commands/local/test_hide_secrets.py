@@ -63,3 +63,8 @@ def test_reexec_to_hide_token_imports_nothing_from_working_directory(tmp_path: P
     done = subprocess.run([sys.executable, "-P", "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert "a file of the user" not in done.stdout
     assert "Join a cluster" in done.stdout
+
+
+def test_webhook_url_is_a_secret_but_other_urls_are_not() -> None:
+    assert find_literal_secrets(["alert", "add", "--name", "ops", "https://a.test/b"]) == ["https://a.test/b"]
+    assert find_literal_secrets(["svc", "create", "--env", "API=https://a.test/b"]) == []
