@@ -183,8 +183,8 @@ class ServiceContext:
         return make_update_prefetch_id(self.service.revision)
 
     def get_prefetch_state(self, task: Task) -> PrefetchState | None:
-        """Return how far a running task's node is with pulling the current revision's image, or None if it was not asked."""
-        result = get_prefetch_result(task, self.prefetch_id) if task.prefetch is not None and task.is_up else None
+        """Return how far a live task's node is with pulling the current revision's image, or None if it was not asked."""
+        result = get_prefetch_result(task, self.prefetch_id) if task.prefetch is not None and task.is_live else None
         return None if result is None else result.state
 
     def plan_again(self, slot_id: SlotId) -> None:

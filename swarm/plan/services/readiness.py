@@ -53,7 +53,7 @@ def await_image(ctx: ServiceContext, leaving: Iterable[Task]) -> list[Change] | 
 
 def find_failed_prefetch(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
     """Return the running task whose node could not pull the image of the current revision, or None."""
-    return next((task for task in tasks if ctx.get_prefetch_state(task) is PrefetchState.FAILED), None)
+    return next((task for task in tasks if ctx.get_prefetch_state(task) is PrefetchState.FAILED and task.is_up), None)
 
 
 def reject_update_step(ctx: ServiceContext, slot: Slot, old: Task) -> SlotRepair:

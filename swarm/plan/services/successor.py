@@ -11,6 +11,7 @@ from swarm.model.ids import Instant, RevisionNumber, TaskId
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.prefetch import PrefetchRequest
 from swarm.model.states import TaskOrigin, TaskState
 from swarm.model.store.references import find_missing_references
 from swarm.plan.access.requirements import find_revoked_option
@@ -91,8 +92,16 @@ def make_task_creation_change(
         restarts=restarts,
         start_after=start_after,
         waits_for=", ".join([needed.service for needed in spec.after]),
+        prefetch=None if number == service.revision else _find_prefetch_request(ctx, slot),
     )
     return Create(task)
+
+
+def _find_prefetch_request(ctx: ServiceContext, slot: Slot) -> PrefetchRequest | None:
+    """Return the slot's request for the current revision's image. A restarted old task inherits it, because only a
+    successful pull makes the update try the slot again.
+    """
+    return next((task.prefetch for task in slot.tasks if task.prefetch and task.prefetch.id == ctx.prefetch_id), None)
 
 
 def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumber:

@@ -162,6 +162,9 @@ def test_update_that_tolerates_failures_finishes_when_a_later_pull_succeeds() ->
     world.refused.add("v2")
     world.declare(make_web("v2", update=UpdateConfig(failure_action=FailureAction.CONTINUE)))
     world.pass_time(60)
+    world.report(world.running()[0].id, TaskState.FAILED, exit_code=1)  # its replacement must keep trying
+    world.pass_time(60)
+    assert world.programs() == ["v1", "v1"]
     world.refused.clear()
     for task in world.running():
         world.answer_prefetch(task.id)

@@ -45,7 +45,16 @@ class Images(Feature):
         return with_runtime(spec, image=f"{NAME}:latest@{self.draw.pick(digests)}")
 
     def actions(self) -> Sequence[Action]:
-        return (self.deploy, self.deploy, self.upload, self.spread, self.prune, self.remove, self.renew_login)
+        return (
+            self.deploy,
+            self.deploy,
+            self.deploy_missing,
+            self.upload,
+            self.spread,
+            self.prune,
+            self.remove,
+            self.renew_login,
+        )
 
     async def deploy(self) -> None:
         """Build an image, and update a service to it."""
@@ -69,6 +78,12 @@ class Images(Feature):
             else:
                 return
         await self.story.update(name, lambda spec: with_runtime(spec, image=f"{NAME}:latest@{digest}"))
+
+    async def deploy_missing(self) -> None:
+        """Update a service to an image that no node has until the cluster heals. No healthy task may stop for it."""
+        self._builds += 1
+        image = f"{NAME}:latest@sha256:{self._builds:064}"
+        await self.story.update(self.pick_service(is_container).spec.name, lambda spec: with_runtime(spec, image=image))
 
     async def spread(self) -> None:
         await self.story.ask(SpreadImage(self.draw.pick(self._listed_digests())))
