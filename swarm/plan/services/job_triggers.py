@@ -9,7 +9,8 @@ Invariant: a job runs only if a user or its schedule asked for it. A spec change
    dormant job, or every later deploy of a file would run the job whose schedule that file has removed.
 
 Every other change, such as a label, a time limit or new registry credentials, neither starts nor stops a run. A
-rollback can match only the second case.
+rollback never runs a scheduled job. It runs any other job if it undoes a change that ran the job: new work, or a forced
+update.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ def does_update_start_run(old: ServiceSpec, new: ServiceSpec, *, is_dormant: boo
 
 def does_rollback_start_run(old: ServiceSpec, new: ServiceSpec) -> bool:
     """Return True if a user's rollback from the spec `old` to the spec `new` starts a run."""
-    return is_job(new) and not (old.schedule or new.schedule) and has_different_work(old, new)
+    if not is_job(new) or old.schedule or new.schedule:
+        return False
+    return has_different_work(old, new) or old.task.force_update != new.task.force_update
 
 
 def has_different_work(old: ServiceSpec, new: ServiceSpec) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from attrs import define, evolve, field
+from attrs import define, field
 
 from swarm.model.cron.runs import STARTED_BY_SCHEDULE
 from swarm.model.events import Event
@@ -67,9 +67,5 @@ def _does_change_ask_for_run(old: ServiceSpec, new: ServiceSpec, *, is_rollback:
         return True
     if old.schedule or new.schedule:
         return False
-    has_new_work = (evolve(old.task, force_update=0), old.mode, old.ports) != (
-        evolve(new.task, force_update=0),
-        new.mode,
-        new.ports,
-    )
+    has_new_work = (old.task, old.mode, old.ports) != (new.task, new.mode, new.ports)
     return has_new_work or (not is_rollback and old == new)

@@ -141,9 +141,17 @@ def test_stopping_the_schedule_keeps_running_runs_and_drops_the_queued_one(
     assert count_runs(world) == len(running)
 
 
-@pytest.mark.parametrize("schedule", [HOURLY, None])
-def test_rollback_across_a_forced_update_starts_no_run(schedule: CronSchedule | None) -> None:
-    world = world_with_job(schedule)
+def test_rollback_of_an_unscheduled_job_runs_the_restored_revision() -> None:
+    world = world_with_job(None)
+    world.declare(make_job_spec(None, version="2"))
+    world.run()
+    world.roll_back()
+    world.run()
+    assert [world.program(task) for task in world.tasks()] == ["1", "2", "1"]
+
+
+def test_rollback_across_a_forced_update_does_not_run_a_scheduled_job() -> None:
+    world = world_with_job()
     world.declare(force(world.service().spec))
     runs = count_runs(world)
     for _ in range(2):  # the second rollback raises the force counter again
