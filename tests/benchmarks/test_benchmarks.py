@@ -13,7 +13,12 @@ from benchmarks._scale import SHORT_VARIABLE
 
 ROOT = Path(__file__).parents[2]
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("[a-z]*.py"))
-OPTIONAL_NEEDS = {"command": ("docker",), "keys": ("engine", "docker"), "rollout": ("own-engine",)}
+OPTIONAL_NEEDS = {
+    "command": ("docker",),
+    "keys": ("engine", "docker"),
+    "laptop": ("own-engine",),
+    "rollout": ("own-engine",),
+}
 """Optional host requirements that let these benchmarks take additional measurements."""
 
 
