@@ -46,11 +46,11 @@ def require_local_image(name: str) -> LocalImage:
     return image
 
 
-def check_upload(context: Context, name: str, image: LocalImage | None) -> str:
+def check_upload(context: Context, image: LocalImage) -> str:
     """Check an upload without sending anything. Return the image's digest if the cluster already has the image, and
-    otherwise an empty string. `image` is None if it has not been built yet. Raises `SwarmError`.
+    otherwise an empty string. Raises `SwarmError`.
     """
-    request = UploadImage(name) if image is None else _build_request(image)
+    request = _build_request(image)
     with (
         LocalClient(context.socket) as client,
         closing(_open_upload(client, evolve(request, plan_only=True))) as stream,

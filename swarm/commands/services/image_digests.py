@@ -176,7 +176,7 @@ def _pin_uploaded_image(
     if image is None or not (is_local_image or _is_local_build(spec, image.origin, unresponsive_registries)):
         return None
     try:
-        digest = upload.check_upload(context, name, image) if plan_only else upload.upload_image(context, image)
+        digest = upload.check_upload(context, image) if plan_only else upload.upload_image(context, image)
     except SwarmError as error:
         # The name is not the user's, or the cluster accepts no uploads. The nodes may well have an image of that name,
         # but if the name says that it is this stack's build, running another image would be a surprise.

@@ -46,7 +46,6 @@ class UploadImage(Subscribe[UploadTicket]):
     layers: tuple[str, ...] = ()
     """The digests of the uncompressed layers, lowest first."""
     platform: Platform = Platform()
-    """The image's platform. It is empty in a dry run for an image that has not been built yet."""
     plan_only: bool = False
     """Whether to only check the upload and report what it would send."""
     sends_all: bool = False

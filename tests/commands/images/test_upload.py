@@ -1,0 +1,134 @@
+"""Tests which image a command uses from a login, and how it reads the archives of `docker save`."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import tarfile
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.commands.common.context import Context
+from swarm.commands.compose.source.files import ComposeFile
+from swarm.commands.compose.stack import read_stack
+from swarm.commands.images import archive, upload
+from swarm.commands.images.archive import ImageArchive, LocalImage
+from swarm.commands.services.image_digests import PLANNED_DIGEST, get_container
+from swarm.commands.services.spec import build_updated_spec
+from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
+from swarm.executors.base import ExecutorError
+from swarm.executors.docker import image_pulls
+from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
+from swarm.model.specs import ContainerSpec, Platform, ServiceSpec, TaskSpec
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.images import ImageOrigin
+
+BUILT, REGISTRY, PUSHED = (f"sha256:{digit * 64}" for digit in "abc")
+IMAGE = LocalImage("", "sha256:id", (), Platform(), ImageOrigin(is_built=True))
+TWO_SERVICES = "services: {web: {build: ., image: r.example/shop}, worker: {image: 'r.example/shop:latest'}}"
+
+
+class Login(Context):
+    """A login to a cluster that has a pushed image of every name."""
+
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
+        return PUSHED
+
+
+@pytest.fixture
+def uploaded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Replace the engine, the registry and the transfer. Return the names of the images that get uploaded."""
+    names: list[str] = []
+
+    def upload_image(_: Context, image: LocalImage) -> str:
+        if "shop" not in image.name:
+            raise SwarmError(ErrorCode.DENIED, "the name belongs to none of their stacks")
+        names.append(image.name)
+        return BUILT
+
+    for module in (archive, upload):
+        monkeypatch.setattr(module, "find_local_image", lambda name: evolve(IMAGE, name=name))
+    monkeypatch.setattr(upload, "upload_image", upload_image)
+    monkeypatch.setattr(upload, "check_upload", lambda *_: "")
+    monkeypatch.setattr(image_pulls, "resolve_image_digest", lambda image, *_: f"{image}@{REGISTRY}")
+    return names
+
+
+def list_digests(text: str, resolve: ResolveImagePolicy, *, build: bool, plan: bool = False) -> list[str]:
+    stack = read_stack("shop", [ComposeFile("compose.yaml", text, "/")], {}, lambda *_: b"")
+    pinned = pin_images(Login("context:test"), stack, [], resolve=resolve, with_auth=False, build=build, plan=plan)
+    return [get_container(spec).image.partition("@")[2] for spec in pinned.services]
+
+
+@pytest.mark.parametrize("resolve", ResolveImagePolicy)
+def test_fresh_build_wins_over_the_registry_and_is_uploaded_once(
+    resolve: ResolveImagePolicy, uploaded: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pushed_before = evolve(IMAGE, name="r.example/shop", origin=ImageOrigin(False, (REGISTRY,)))
+    monkeypatch.setattr(upload, "find_local_image", lambda _: pushed_before)
+    assert list_digests(TWO_SERVICES, resolve, build=True) == [BUILT, BUILT]
+    assert uploaded == ["r.example/shop"]
+
+
+@pytest.mark.parametrize("build", [True, False])
+def test_plan_uploads_nothing_and_shows_a_new_build_as_a_change(build: bool, uploaded: list[str]) -> None:
+    assert list_digests(TWO_SERVICES, ResolveImagePolicy.ALWAYS, build=build, plan=True) == [PLANNED_DIGEST] * 2
+    assert not uploaded
+
+
+@pytest.mark.usefixtures("uploaded")
+def test_machine_without_the_build_deploys_the_pushed_image(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive, "find_local_image", lambda _: None)
+    assert list_digests("services: {web: {build: .}}", ResolveImagePolicy.ALWAYS, build=False) == [PUSHED]
+
+
+@pytest.mark.usefixtures("uploaded")
+def test_refused_name_is_a_warning_unless_it_was_just_built(capsys: pytest.CaptureFixture[str]) -> None:
+    assert list_digests("services: {db: {image: redis}}", ResolveImagePolicy.ALWAYS, build=True) == [REGISTRY]
+    assert "warning: this machine's image redis is not used" in capsys.readouterr().err
+    with pytest.raises(SystemExit):
+        list_digests("services: {db: {image: redis, build: .}}", ResolveImagePolicy.ALWAYS, build=True)
+
+
+def test_service_login_is_removed_only_on_request() -> None:
+    spec = ServiceSpec("web", TaskSpec(ContainerSpec("app", registry_auth="e30=")))
+    assert get_container(build_updated_spec(spec, {"with_registry_auth": False}, ())).registry_auth == ""
+    assert get_container(build_updated_spec(spec, {"image": "app:2"}, ())).registry_auth == "e30="
+
+
+def make_archive(layer: bytes) -> tarfile.TarFile:
+    """Return an archive with an image of another platform, and one whose layer is behind a symbolic link."""
+    files = {
+        "manifest.json": json.dumps([{"Config": "other", "Layers": []}, {"Config": "config", "Layers": ["b/layer"]}]),
+        "other": json.dumps({"rootfs": {}}),
+        "config": json.dumps({"rootfs": {"diff_ids": [BUILT]}}),
+    }
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for path, data in (*((path, text.encode()) for path, text in files.items()), ("a/layer", layer)):
+            member = tarfile.TarInfo(path)
+            member.size = len(data)
+            tar.addfile(member, io.BytesIO(data))
+        link = tarfile.TarInfo("b/layer")
+        link.type, link.linkname = tarfile.SYMTYPE, "../a/layer"
+        tar.addfile(link)
+    buffer.seek(0)
+    return tarfile.open(fileobj=buffer)
+
+
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_layer_is_read_uncompressed_and_ends_with_a_short_chunk(compress: Any) -> None:
+    data = b"x" * UPLOAD_CHUNK_BYTES_MAX
+    with make_archive(compress(data)) as tar:
+        assert [chunk for chunk, _ in ImageArchive(tar, [BUILT]).read_layer(BUILT)] == [data, b""]
+
+
+def test_unusable_archive_is_reported() -> None:
+    with make_archive(b"\x28\xb5\x2f\xfd") as tar:
+        with pytest.raises(ExecutorError, match="zstd"):
+            next(ImageArchive(tar, [BUILT]).read_layer(BUILT))
+        with pytest.raises(ExecutorError, match="other layers"):
+            ImageArchive(tar, [REGISTRY])
