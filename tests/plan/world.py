@@ -38,7 +38,6 @@ from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
-from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.nodes.assignments import to_assigned_task
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.progress.progress import compute_service_progress
@@ -48,6 +47,7 @@ from swarm.plan.requests.services import rollback_service, update_service
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
+from swarm.plan.services.prefetch import find_unanswered_request
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import is_job
 from swarm.plan.slices import run_to_completion

@@ -11,9 +11,9 @@ from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import RestartCondition, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
-from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.context import ServiceContext
+from swarm.plan.services.prefetch import find_unanswered_request
 from swarm.plan.services.restart import describe_restart_delay, get_end_time
 from swarm.plan.services.slots import is_still_stopping
 

@@ -31,11 +31,11 @@ from swarm.model.states import (
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PREFETCH_VERSION
-from swarm.plan.images.prefetch import get_prefetch_result
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.services.keys import SlotId, make_slot_key
+from swarm.plan.services.prefetch import get_prefetch_result
 from swarm.plan.volumes.directories import do_managers_support_version
 from swarm.plan.volumes.placement import is_stopped_by_aborted_move
 

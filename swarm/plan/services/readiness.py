@@ -26,8 +26,8 @@ from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import TaskOrigin, TaskState
-from swarm.plan.images.prefetch import is_node_able_to_prefetch, request_prefetch
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.prefetch import is_node_able_to_prefetch, request_prefetch
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import SlotRepair, make_task_creation_change
 

@@ -1,7 +1,7 @@
 """Decides what a release waits for before it applies its first step: new images, and jobs that are still running. Pure.
 
 Each new image is pulled once, on a node that can run it. The request travels with a running task of the stack (see
-`plan/images/prefetch.py`). If no such task exists, the image is not pulled in advance, and each service's own update
+`plan/services/prefetch.py`). If no such task exists, the image is not pulled in advance, and each service's own update
 still stops no task before its successor's image is available.
 """
 
@@ -19,10 +19,10 @@ from swarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec
 from swarm.model.stacks import Release, StackDeclaration, StepStage
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.images.prefetch import can_prefetch, find_unanswered_request, get_prefetch_result, request_prefetch
 from swarm.plan.scheduler.explain import explain_spec_placement
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.requirements import build_requirements
+from swarm.plan.services.prefetch import can_prefetch, find_unanswered_request, get_prefetch_result, request_prefetch
 from swarm.plan.stacks.jobs import is_job_executing, is_unscheduled_job
 from swarm.plan.stacks.monitor import StepFailure
 from swarm.plan.stacks.specs import get_image

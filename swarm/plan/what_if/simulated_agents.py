@@ -12,8 +12,8 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.prefetch import PrefetchResult, PrefetchState
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.images.prefetch import find_unanswered_request
 from swarm.plan.nodes.assignments import to_assigned_task
+from swarm.plan.services.prefetch import find_unanswered_request
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.forecast import assume_node_reports
 from swarm.plan.what_if.dry_run import DryRun

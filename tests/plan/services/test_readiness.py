@@ -45,9 +45,9 @@ from swarm.model.states import (
     UpdateState,
 )
 from swarm.model.versions import PREFETCH_VERSION
-from swarm.plan.images.prefetch import can_prefetch
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.scheduler.planner import Scheduler
+from swarm.plan.services.prefetch import can_prefetch
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.updates import EarlyStopChecker
 from tests.plan.world import (
