@@ -57,6 +57,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "audit": LazyCommand("watching", "Show the audit log: changes, logins, exec, file copies and denied requests."),
         "top": LazyCommand("watching", "Show a live view of the cluster in the terminal."),
         "exec": LazyCommand("exec", "Execute a command in a running task on any node."),
+        "run": LazyCommand("exec", "Run a command in a one-off task with a service's image and settings."),
         "cp": LazyCommand("exec", "Copy files between a task and the local filesystem."),
         "port-forward": LazyCommand("port_forward", "Forward local ports to a running task on any node."),
         "stop": LazyCommand("local", "Stop this machine's daemon; its tasks keep running."),

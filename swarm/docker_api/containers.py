@@ -27,6 +27,7 @@ def render_containers(
         service, spec = view.service(task.service_id), view.spec_of(task)
         if (
             len(status.handle) != CONTAINER_ID_LENGTH
+            or task.one_off is not None
             or spec is None
             or service is None
             or not (is_running or include_exited)

@@ -22,6 +22,7 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import PortStatus, TaskAddress
+from swarm.model.one_off import ONE_OFF_NAME_SUFFIX, OneOffSpec
 from swarm.model.specs import FileReference, GenericResource, NodeDescription, ServiceSpec
 
 if TYPE_CHECKING:  # the CLI uses these types and must not import trio for them
@@ -64,10 +65,19 @@ class Workload:
     """
     volume_dirs: tuple[str, ...] = ()
     """The directories at which the agent has mounted the task's CSI volumes. They appear in the spec as bind mounts."""
+    one_off: OneOffSpec | None = field(default=None, kw_only=True)
+    """Set for a one-off task. `expand_workload` applies these overrides to the spec. They are guaranteed to be the
+    client's only for a controller that prepares or starts the task.
+    """
 
     @property
     def name(self) -> str:
-        """The task name in the form `service.slot.task`. The node ID replaces the slot if the slot is 0."""
+        """The task name in the form `service.slot.task`. The node ID replaces the slot if the slot is 0.
+
+        A one-off task has `run` in place of the slot, so that it is never taken for the slot's previous or current task.
+        """
+        if self.one_off is not None:
+            return f"{self.spec.name}.{ONE_OFF_NAME_SUFFIX}.{self.task_id}"
         return f"{self.spec.name}.{self.slot or self.node_id}.{self.task_id}"
 
     def path_of(self, use: FileReference) -> str:

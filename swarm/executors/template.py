@@ -23,6 +23,7 @@ from attrs import evolve, field, frozen
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.one_off import apply_overrides
 from swarm.model.rules.containers import PATH_LENGTH_MAX
 from swarm.model.rules.limits import list_template_strings
 from swarm.model.specs import ContainerSpec, FileReference, Mount, ProcessSpec, ServiceSpec
@@ -107,13 +108,14 @@ def _map_file_paths(workload: Workload, kind: FileKind) -> dict[str, TemplateVal
 
 
 def expand_workload(workload: Workload) -> Workload:
-    """Return the workload with all placeholders expanded. Raises an `ExecutorError` that names the location of an
-    invalid placeholder.
+    """Return the workload with all placeholders expanded, and with the overrides of a one-off task applied. Raises an
+    `ExecutorError` that names the location of an invalid placeholder.
     """
     try:
-        return evolve(workload, spec=_expand_spec(workload.spec, build_template_values(workload), ExpansionBudget()))
+        spec = _expand_spec(workload.spec, build_template_values(workload), ExpansionBudget())
     except TemplateError as error:
         raise ExecutorError(str(error)) from None
+    return evolve(workload, spec=spec if workload.one_off is None else apply_overrides(spec, workload.one_off))
 
 
 def expand_file(workload: Workload, use: FileReference, contents: Mapping[FileReference, bytes]) -> bytes:

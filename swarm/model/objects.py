@@ -38,6 +38,7 @@ from swarm.model.ids import (
     TaskId,
     Version,
 )
+from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
@@ -178,6 +179,8 @@ class Task:
     """
     prefetch: PrefetchRequest | None = None
     """The image that the task's node is asked to pull before the task is replaced."""
+    one_off: OneOff | None = None
+    """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
 
     @property
     def is_live(self) -> bool:

@@ -11,7 +11,8 @@ from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_p
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.failures import TaskFailure
-from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Volume
+from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
+from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -120,6 +121,8 @@ ALERTS_VERSION = 9
 """The version that added alerts and webhooks. Older managers do not know these objects, and older nodes do not report
 nearly full disks.
 """
+ONE_OFF_TASKS_VERSION = 9
+"""The version that added one-off tasks. An older manager or node would treat such a task as a replica."""
 RELEASES_VERSION = 9
 """The version that added stacks and their releases to the store. Older managers do not know these objects."""
 ACCESS_TOKENS_VERSION = 9
@@ -221,6 +224,8 @@ def compute_message_version(message: object) -> int:
         return CSI_VOLUMES_VERSION
     if hasattr(getattr(message, "wanted", None), "port"):  # an exec request that forwards a port
         return PORT_FORWARD_VERSION
+    if isinstance(getattr(message, "wanted", None), OneOffSpec):
+        return ONE_OFF_TASKS_VERSION
     if getattr(message, "quota", None):  # a request that changes a user
         return ACCESS_CONTROL_VERSION
     if getattr(message, "template", None) or getattr(message, "driver", None):  # a request for a secret or config
@@ -305,6 +310,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                     NETWORK_OPTIONS_VERSION if is_even else FIRST_PROTOCOL_VERSION,
                     compute_network_version(change.object),
                 )
+            if isinstance(change.object, Task) and change.object.one_off is not None:
+                version = max(version, ONE_OFF_TASKS_VERSION)
             if isinstance(change.object, Volume):
                 version = max(version, _compute_volume_version(change.object))
             if isinstance(change.object, Service) and change.object.is_dormant:

@@ -18,6 +18,7 @@ from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, Version, is_id
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
+from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, Replicated
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult
@@ -306,13 +307,18 @@ def _build_task_events(view: StoreView, change: Event, now: Instant) -> Iterator
     attributes = {"node": node, "service": name}
     if status.exit_code is not None:
         attributes["exitCode"] = str(status.exit_code)
+    suffix = (task.slot or node) if revision is None else revision.spec.format_task_suffix(task.slot, node)
+    author = task.last_program.by if entered and task.last_program else ""
+    if task.one_off is not None:
+        suffix, author = ONE_OFF_NAME_SUFFIX, author or task.one_off.by
+        attributes["oneOff"] = "true"
     yield ClusterEvent(
         EventSubject.TASK,
         action,
         task.id,
-        f"{name}.{(task.slot or node) if revision is None else revision.spec.format_task_suffix(task.slot, node)}",
+        f"{name}.{suffix}",
         task.last_program.at if entered and task.last_program else now,
-        by=format_author_name(view, task.last_program.by) if entered and task.last_program else "",
+        by=author and format_author_name(view, author),
         text=text,
         attributes=attributes,
         born_at=task.created_at,
@@ -335,6 +341,8 @@ def _describe_task_action(task: Task, action: EventAction) -> str:
     reason = task.reason
     if action is EventAction.EXEC and task.last_program is not None:
         return task.last_program.text
+    if action is EventAction.START and task.one_off is not None:
+        return task.one_off.text
     if task.status.error or reason is None or action not in (EventAction.START, EventAction.STOP):
         return task.status.error
     return reason.made or ("" if reason.code is ReasonCode.PLACED else reason.text)

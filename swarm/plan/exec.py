@@ -49,7 +49,8 @@ def find_local_tasks(
     service, _, rest = name_or_id.casefold().partition(".")
     slot, _, id = rest.partition(".")
     local_names = frozenset(map(str.casefold, local_node_names))
-    matches = [task for name, task in tasks if name.casefold() == service and task.id.startswith(id)]
+    replicas = [task for name, task in tasks if name.casefold() == service and task.one_off is None]
+    matches = [task for task in replicas if task.id.startswith(id)]
     if slot:
         matches = [task for task in matches if (slot == str(task.slot) if task.slot else slot in local_names)]
     return matches or [

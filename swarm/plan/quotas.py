@@ -37,9 +37,17 @@ def compute_user_usage(view: StoreView, user: User, excluded_service: str = "") 
         for service in view.services()
         if owns_name(user, service.spec.name) and service.spec.name != excluded_service
     ]
-    return _combine_usages(
-        sum, [*(_compute_service_usage(view, service) for service in services), *_measure_stopping_tasks(view, user)]
-    )
+    usages = [_compute_service_usage(view, service) for service in services]
+    return _combine_usages(sum, [*usages, *_measure_stopping_tasks(view, user), *_measure_one_off_tasks(view, user)])
+
+
+def _measure_one_off_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]:
+    """Yield the resource usage of each one-off task in the user's stacks that has not been asked to stop."""
+    for id in view.list_services_with_one_off_tasks():
+        for task in view.one_off_tasks_of(id):
+            spec = view.spec_of(task) if task.is_live and not task.status.state.is_terminal else None
+            if spec is not None and owns_name(user, spec.name):
+                yield _compute_task_usage(spec)
 
 
 def _compute_service_usage(view: StoreView, service: Service) -> QuotaUsage:
@@ -127,6 +135,21 @@ def describe_quota_excess(
     if _combine_usages(max, (requested, before)) == before:
         return
     total = _combine_usages(sum, [requested, compute_user_usage(view, user, excluded_service=spec.name)])
+    yield from _describe_excess(user, total, requested, before)
+
+
+def describe_one_off_quota_excess(view: StoreView, user: User, spec: ServiceSpec) -> Iterator[str]:
+    """Describe each part of the user's quota that one more task with this spec would exceed."""
+    if user.quota is None:
+        return
+    requested = _compute_task_usage(spec)
+    total = _combine_usages(sum, [requested, compute_user_usage(view, user)])
+    yield from _describe_excess(user, total, requested, QuotaUsage())
+
+
+def _describe_excess(user: User, total: QuotaUsage, requested: QuotaUsage, before: QuotaUsage) -> Iterator[str]:
+    """Describe each resource for which `total` exceeds the quota and `requested` is more than `before`."""
+    assert user.quota is not None, "only a user with a quota can exceed it"
     if (
         (limit := user.quota.nano_cpus) is not None
         and requested.nano_cpus > before.nano_cpus

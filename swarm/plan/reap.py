@@ -51,6 +51,8 @@ DELETIONS_PER_PLAN_MAX = 2_000
 SLOTS_PER_PLAN_MAX = 2_000
 """The maximum number of slots examined per call when whole services are planned, which takes about 5 ms."""
 _REVISIONS_SLOT = "revisions"
+_ONE_OFF_SLOT = "one-off"
+"""The pseudo-slot of a service's one-off tasks."""
 _FILE_KEY_PREFIX = "%"
 """The prefix of a planner key that covers all versions of a secret or config, as in `%secret/db-password`."""
 _SLOTS_ABOVE_PREFIX = ">"
@@ -111,7 +113,8 @@ class Reaper:
                 if after is None:
                     return (make_slot_key(task.service_id, _REVISIONS_SLOT),)
                 old = before if isinstance(before, Task) else None
-                return (make_slot_key(task.service_id, get_slot_id(task)),) if _may_unblock_reaping(old, task) else ()
+                slot = get_slot_id(task) if task.one_off is None else _ONE_OFF_SLOT
+                return (make_slot_key(task.service_id, slot),) if _may_unblock_reaping(old, task) else ()
             case Service() as service:
                 return (make_slot_key(service.id, _REVISIONS_SLOT),)
             case Node() as node if after is None or node.status.state is NodeState.DOWN:
@@ -167,13 +170,16 @@ def _reap_key(draft: _ReapDraft, key_text: str, key: PlanKey) -> bool:
     if key_text.startswith(_FILE_KEY_PREFIX):
         _reap_file_versions(draft, key_text)
     elif key.node is not None:
-        _reap_node(draft, key.node)
+        _reap_removed_tasks(draft, draft.view.tasks_of_node(key.node))
     elif key.service is not None and key.slot.startswith(_SLOTS_ABOVE_PREFIX):
         _reap_service(draft, key.service, int(key.slot[len(_SLOTS_ABOVE_PREFIX) :]))
+    elif key.service is not None and key.slot == _ONE_OFF_SLOT:
+        _reap_removed_tasks(draft, draft.view.one_off_tasks_of(key.service))
     elif key.service is not None and key.slot not in ("", _REVISIONS_SLOT):
         _reap_slot(draft, key.service, list_slot_tasks(draft.view, key.service, key.slot))
     elif key.service is not None:
         if not key.slot:
+            _reap_removed_tasks(draft, draft.view.one_off_tasks_of(key.service))
             _reap_service(draft, key.service, -1)
         return True
     return False
@@ -225,8 +231,8 @@ def _has_task_to_remove(tasks: Iterable[Task]) -> bool:
     return any(task.desired is TaskState.REMOVE for task in tasks)
 
 
-def _reap_node(draft: _ReapDraft, node_id: NodeId) -> None:
-    for task in draft.view.tasks_of_node(node_id):
+def _reap_removed_tasks(draft: _ReapDraft, tasks: Iterable[Task]) -> None:
+    for task in tasks:
         if task.desired is TaskState.REMOVE and _is_safe_to_delete(draft.view, task):
             draft.delete(task)
 
@@ -293,11 +299,11 @@ def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
     view = draft.view
     deletions = draft.changes.get(service_id, {})
     service = view.service(service_id)
-    revisions = view.revisions_of(service_id)
+    revisions, one_offs = view.revisions_of(service_id), view.one_off_tasks_of(service_id)
     if service is None:
         # Keep a removed service's revisions while it has tasks. Only revision IDs contain a dot, so this counts the
         # deleted tasks.
-        if len(view.tasks_of_service(service_id)) > sum(1 for id in deletions if "." not in id):
+        if len(view.tasks_of_service(service_id)) + len(one_offs) > sum(1 for id in deletions if "." not in id):
             return
         droppable = list(revisions)
     else:
@@ -309,6 +315,7 @@ def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
         if service.previous is not None:  # a rollback needs it to detect later scaling
             retained.add(RevisionNumber(service.previous + 1))
         retained.update(task.revision for task in view.tasks_of_service(service_id) if task.id not in deletions)
+        retained.update(task.revision for task in one_offs if task.id not in deletions)
         droppable = [revision for revision in revisions if revision.number not in retained]
         # Nightly deployments may change only the registry credentials, and some services are scaled automatically. Drop
         # those revisions first, so that they do not evict manual changes from the history.

@@ -7,7 +7,9 @@ from collections.abc import Callable
 import trio
 from attrs import define, field
 
+from swarm.executors.base import Exit
 from swarm.executors.exec import DescriptorOffer, ExecOutputCallback
+from swarm.testing.tasks import SimulatedTask
 
 
 @define(eq=False)
@@ -49,3 +51,21 @@ class SimulatedProgram:
     def _wake_input_waiters(self) -> None:
         self._news.set()
         self._news = trio.Event()
+
+
+@define(eq=False)
+class SimulatedStreams(SimulatedProgram):
+    """The simulated `AttachedStreams` of a one-off task, which behaves like a `SimulatedProgram` until it exits."""
+
+    task: SimulatedTask = field(kw_only=True)
+
+    async def copy_output(self, output: ExecOutputCallback) -> None:
+        async def echo_input() -> None:
+            code = await self.run(output)
+            if self.task.is_running:
+                self.task.schedule_exit(trio.current_time(), Exit(code))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(echo_input)
+            await self.task.wait_for_exit()
+            nursery.cancel_scope.cancel()

@@ -38,7 +38,7 @@ from swarm.ports.clock import Clock, SystemClock
 from swarm.testing.doubles.bridges import SimulatedBridges
 from swarm.testing.doubles.loads import SimulatedLoads
 from swarm.testing.doubles.task_files import MemoryTaskFiles
-from swarm.testing.exec import SimulatedProgram
+from swarm.testing.exec import SimulatedProgram, SimulatedStreams
 from swarm.testing.tasks import SimulatedTask as SimulatedTask
 from swarm.testing.tasks import TaskScript as TaskScript
 
@@ -209,6 +209,11 @@ class SimulatedController:
         self._machine.ask()
         self._machine.record_event("entered", self._workload.task_id)
         return SimulatedProgram(partial(self._machine.record_event, "left", self._workload.task_id))
+
+    async def attach(self) -> SimulatedStreams:
+        """Return streams that echo the client's input while the task runs."""
+        self._machine.ask()
+        return SimulatedStreams(lambda: None, task=self._load_task())
 
     async def copy(self, copy: FileCopySpec) -> SimulatedProgram:
         """Start a `SimulatedProgram` in place of a file copy."""

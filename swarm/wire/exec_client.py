@@ -38,7 +38,7 @@ class ExecClient(LocalClient):
         self.output: deque[ExecOutput] = deque()
         """The output items that have arrived but have not been consumed yet."""
         self.has_begun = False
-        """Whether the exec process has started. The first output item signals the start."""
+        """Whether the exec process has started. The first output item without a notice signals the start."""
         self.has_ended = False
 
     def start(self, name_or_id: str, operation: ExecOperation, inbox: str = "") -> None:
@@ -64,6 +64,11 @@ class ExecClient(LocalClient):
         """Whether the process is ready for another chunk of input."""
         return bool(self._input and self._mux.get_credit(self._input))
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the session has failed. `wait` raises the error once `output` has been consumed."""
+        return bool(self._events) and isinstance(self._events[0], CallFailed)
+
     def send(self, item: ExecInput) -> None:
         """Send a chunk of input. Call this only while `accepts_input` is true."""
         self._mux.send_item(self._input, encode_reply(_READ_INPUT_DECLARATION, item))
@@ -71,7 +76,8 @@ class ExecClient(LocalClient):
 
     def wait(self) -> None:
         """Block until data arrives, and process it. Raises `SwarmError` if the process could not be started."""
-        self._receive_messages(math.inf)
+        if not self.has_failed:
+            self._receive_messages(math.inf)
         self._process_events()
 
     def next_output(self) -> ExecOutput | None:
@@ -92,13 +98,16 @@ class ExecClient(LocalClient):
             event = self._events.popleft()
             match event:
                 case ItemArrived():
-                    self.has_begun = True
                     self.output.append(decode_reply(_RUN_EXEC_DECLARATION, event.body))
+                    self.has_begun |= not self.output[-1].notice
                 case CallOpened():
                     self._handle_incoming_call(event)
                 case CallCancelled() if event.call == self._input:
                     self._input = 0
                 case CallFailed() if event.call == self._call:
+                    if self.output:  # deliver the output that preceded the error first
+                        self._events.appendleft(event)
+                        break
                     raise error_from_wire(event.code, event.text, event.details)
                 case StreamEnded() if event.call == self._call:
                     self.has_ended = True

@@ -13,6 +13,7 @@ from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import Executor, Workload
 from swarm.model.ids import NodeId
+from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import NodeDescription
 from swarm.ports.network.host_names import ResolveHost, resolve_host
 from swarm.ports.published_ports.data_plane import DataPlane
@@ -60,4 +61,5 @@ class AgentConfig:
             generic=task.generic,
             description=description,
             files_dir=files_dir,
+            one_off=None if task.one_off is None else OneOffSpec(),
         )

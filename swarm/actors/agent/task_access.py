@@ -7,6 +7,7 @@ from attrs import evolve, frozen
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.reporter import GetStatuses
 from swarm.actors.agent.tasks.logs import LogReaders, send_logs
+from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.tasks import AgentTasks
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import SupportsExec
@@ -27,12 +28,19 @@ class GetExecController(Request[SupportsExec]):
 
 
 @frozen
+class GetOneOffSession(Request[OneOffSession | None]):
+    """A request for the session of a one-off task. The reply is None if no such task has been assigned to this node."""
+
+    task_id: TaskId
+
+
+@frozen
 class ListLocalTasks(Request[tuple[tuple[str, Task], ...]]):
     """A request for all tasks on this node, each with its service name. It works without a manager."""
 
 
 class TaskAccessHandlers(Actor):
-    """The agent's handlers for `GetExecController`, `ListLocalTasks` and `ReadLogs`."""
+    """The agent's handlers for `GetExecController`, `GetOneOffSession`, `ListLocalTasks` and `ReadLogs`."""
 
     _config: AgentConfig
     _tasks: AgentTasks
@@ -73,6 +81,11 @@ class TaskAccessHandlers(Actor):
                 ErrorCode.PRECONDITION, f"the {kind} executor does not support running commands in its tasks"
             )
         return controller
+
+    @handles(GetOneOffSession)
+    def get_one_off_session(self, request: GetOneOffSession, turn: Turn[OneOffSession | None]) -> OneOffSession | None:
+        task = self._tasks.known.get(request.task_id)
+        return None if task is None else task.session
 
     @handles(ReadLogs)
     def read_logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:

@@ -7,7 +7,7 @@ and all others here. Pure functions decide what a request changes (one module pe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import nullcontext
 from functools import partial
 from typing import TypeVar
@@ -19,6 +19,7 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.nodes_api import NodesApi
+from swarm.actors.control.one_off_api import OneOffApi
 from swarm.actors.control.requests import ReplyBuilder
 from swarm.actors.control.services.why import add_scaling_notes, explain_service_tasks
 from swarm.actors.control.slices import run_in_slices
@@ -33,7 +34,7 @@ from swarm.executors import template
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import ExecRecord, Network, Revision, Service
+from swarm.model.objects import ExecRecord, Network, Revision, Service, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole
@@ -103,7 +104,7 @@ def prepare_requested_spec(
     ) and not get_registry_auth(restored) else warnings
 
 
-class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
+class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, VolumesApi):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
@@ -270,7 +271,8 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
         def build_reply(view: StoreView) -> tuple[api.TaskView, ...]:
             node = find_node(view, request.node) if request.node else None
             if request.service:
-                tasks = view.tasks_of_service(find_service(view, request.service).id)
+                id = find_service(view, request.service).id
+                tasks: Collection[Task] = (*view.tasks_of_service(id), *view.one_off_tasks_of(id))
                 if node is not None:
                     tasks = [task for task in tasks if task.node_id == node.id]
             else:

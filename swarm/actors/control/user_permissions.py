@@ -30,6 +30,7 @@ from swarm.model.access.field_rules import (
 )
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.table import LABELS_RULE, SPEC_FIELD_RULES
+from swarm.model.one_off import OneOffSpec
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
@@ -71,6 +72,7 @@ from swarm.wire.messages import (
     names,
     networks,
     node,
+    one_off,
     overview,
     rebalance,
     roots,
@@ -149,6 +151,8 @@ REQUEST_ALLOW_LIST = AllowList({
         "privileged": require_privilege("--privileged", Privilege.PRIVILEGED),
         **allow_fields("command has_terminal has_input user dir env rows columns"),
     },
+    OneOffSpec: allow_fields("command has_terminal has_input user dir env entrypoint rows columns slot"),
+    one_off.RemoveOneOffTask: allow_fields("who"),
     FileCopySpec: allow_fields("path is_written keeps_owners"),
     exec.FindFile: allow_fields("path"),
     exec.PortConnection: allow_fields("port is_check"),
@@ -193,6 +197,10 @@ def _check_service_owner(view: StoreView, user: User, message: Any) -> None:
 
 def _check_stack_owner(view: StoreView, user: User, message: Any) -> None:
     require_stack_ownership(user, getattr(message, "declaration", message).name)
+
+
+def _check_task_owner(view: StoreView, user: User, message: one_off.RemoveOneOffTask) -> None:
+    require_name_ownership(user, find_service(view, find_task(view, message.who).service_id).spec.name)
 
 
 def _check_new_service(view: StoreView, user: User, message: control.CreateService) -> None:
@@ -331,6 +339,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     image_uploads.SendLayerChunk: _DEPLOYER_RULE,
     image_uploads.CompleteUpload: _DEPLOYER_RULE,
     images.SpreadImage: PermissionRule(UserRole.DEPLOYER, _check_image_owner),
+    one_off.RemoveOneOffTask: PermissionRule(UserRole.DEPLOYER, _check_task_owner),
     networks.CreateNetwork: _DEPLOYER_RULE,
     networks.RemoveNetworks: _DEPLOYER_RULE,
     volumes.SetVolumeReplication: _DEPLOYER_RULE,

@@ -41,6 +41,7 @@ from swarm.model.objects import (
     TaskStatus,
     UpdateStatus,
 )
+from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import FilterRejection, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.stacks import Release, ReleaseStep
@@ -360,7 +361,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     TaskView: _build_field_rules("task service_name node_name image name set_aside usage is_node_down"),
     Task: _build_field_rules(
         "id service_id revision slot node_id desired status created_at job_iteration generic reason version origin "
-        "restarts start_after last_program prefetch",
+        "restarts start_after last_program prefetch one_off",
         waits_for=filter_text,
     ),
     TaskStatus: _build_field_rules(
@@ -373,6 +374,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     PortStatus: _build_field_rules("target published protocol"),
     TaskReason: _build_field_rules("code blocked previous_task", text=filter_text, made=filter_text),
     FilterRejection: _build_field_rules("filter nodes examples", text=filter_text),
+    OneOff: _build_field_rules("by renewals", text=filter_text),
     ExecRecord: _build_field_rules("at by", text=filter_text),
     TaskUsage: _build_field_rules("task_id cpus memory_bytes answers"),
     ScaleStep: _build_field_rules("at", text=filter_text),
@@ -537,8 +539,8 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     UnrotatedNode: _build_field_rules("node_id name state until"),
     # Events, logs, diagnostics and exec
-    ExecOutput: _build_field_rules("data is_error exit_code found is_direct"),
     FileStat: _build_field_rules("name is_directory link tmpfs_below"),
+    ExecOutput: _build_field_rules("data is_error exit_code found is_direct", notice=filter_text),
     LogItem: _build_field_rules("line task_name node_name", note=filter_text),
     TaskLogLine: _build_field_rules("task_id node_id stream at data ending", gap=filter_text),
     Alert: _build_field_rules(

@@ -13,6 +13,7 @@ from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, JoinTokens, Node, Service, Task
+from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
 from swarm.model.specs import ContainerSpec, GenericSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind, NodeState, Role, TaskState
 from swarm.model.store.node_names import build_node_names, format_node_name
@@ -71,6 +72,8 @@ def build_task_view(view: StoreView, task: Task) -> TaskView:
     """Return a task with its human-readable service, node and task names."""
     spec = view.spec_of(task)
     service, node = spec.name if spec is not None else task.service_id, format_node_name(view, task.node_id)
+    if task.one_off is not None:
+        return TaskView(task, service, node, describe_workload(spec), f"{service}.{ONE_OFF_NAME_SUFFIX}")
     part = spec.format_task_suffix(task.slot, node) if spec is not None else task.slot or node
     if task.prefetch is not None and task.prefetch.registry_auth:  # only the task's node needs the credentials
         task = evolve(task, prefetch=evolve(task.prefetch, registry_auth=""))
@@ -168,7 +171,7 @@ def _list_stack_names(view: StoreView) -> Iterable[str]:
 
 
 def _list_task_names(view: StoreView) -> Iterable[str]:
-    return (build_task_view(view, task).name for task in view.tasks() if task.is_live)
+    return (build_task_view(view, task).name for task in view.tasks() if task.is_live and not task.one_off)
 
 
 def _make_file_name_lister(kind: FileKind) -> NameLister:

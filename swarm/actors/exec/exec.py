@@ -15,21 +15,25 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.task_access import GetExecController, ListLocalTasks
+from swarm.actors.agent.task_access import GetExecController, GetOneOffSession, ListLocalTasks
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.exec.messages import RegisterExecInput
+from swarm.actors.exec.one_off_manager import OneOffRun
+from swarm.actors.exec.one_off_node import serve_one_off_client
 from swarm.actors.exec.running import run_local_exec
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import ExecSpec, FileCopySpec
-from swarm.model.ids import NodeId
+from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
+from swarm.model.one_off import OneOffSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PORT_FORWARD_VERSION
@@ -132,6 +136,9 @@ class ExecRelay(Actor):
 
     # --- routing -----------------------------------------------------------------------------------------------------
     async def _route_exec(self, request: RunExec, caller: Caller, sink: Sink[ExecOutput]) -> None:
+        if isinstance(request.wanted, OneOffSpec):
+            await self._run_one_off_task(request, request.wanted, caller, sink)
+            return
         manager = self._find_manager()
         task = (
             await self._find_local_task(request.who)
@@ -146,6 +153,26 @@ class ExecRelay(Actor):
         node_request = RunExecOnNode(task.node_id, task.id, request.wanted, request.session)
         await self._run_or_relay(node_request, caller, sink, inbox)
 
+    async def _run_one_off_task(
+        self, request: RunExec, spec: OneOffSpec, caller: Caller, sink: Sink[ExecOutput]
+    ) -> None:
+        """Create a one-off task of the requested service, and relay the client's streams to it."""
+        manager = self._find_manager()
+        if manager is None:
+            hint = "run the command on a manager, or over a login"
+            raise SwarmError(ErrorCode.DENIED, "a worker cannot start one-off tasks", {"hint": hint})
+
+        async def relay(task: Task) -> None:
+            await self._run_or_relay(RunExecOnNode(task.node_id, task.id, spec, request.session), caller, sink, "")
+
+        run = OneOffRun(self._node, manager, TaskId(self._node.entropy.new()), sink)
+        try:
+            await run.create(request.who, spec, caller.node_id if caller.role == PeerRole.PERSON.value else "")
+            await run.run(relay)
+        finally:
+            if not run.is_released:
+                self.job(run.release)  # a job of its own, because this one is canceled when the client disconnects
+
     async def _run_or_relay(
         self, request: RunExecOnNode, caller: Caller, sink: Sink[ExecOutput], inbox: str | None = None
     ) -> None:
@@ -153,6 +180,10 @@ class ExecRelay(Actor):
 
         Only the first hop, which has an `inbox` other than None, may relay through an intermediate manager.
         """
+        if request.node_id == self._node.node_id and isinstance(request.wanted, OneOffSpec):
+            find_session = partial(self._send_agent_request, GetOneOffSession(request.task_id))
+            async with self._open_input(request.session, caller) as typed:
+                return await serve_one_off_client(request.wanted, find_session, typed, sink)
         if request.node_id == self._node.node_id:
             entrance = None
             if request.task_id:

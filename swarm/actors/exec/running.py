@@ -12,7 +12,9 @@ import trio
 from attrs import define
 
 from swarm.actors.exec.port_forward import forward_port
+from swarm.executors.attach import ProcessInput
 from swarm.executors.exec import ExecOutputCallback, ExecProcess, ExecSpec, FileCopySpec, StreamOnlyMixin, SupportsExec
+from swarm.model.one_off import OneOffSpec
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
@@ -46,6 +48,8 @@ async def run_local_exec(
         case FindFile(path=path):
             assert controller is not None, "a task controller is required to look up a file"
             return await sink.send(ExecOutput(exit_code=0, found=await controller.file_stat(path)))
+        case OneOffSpec():
+            raise AssertionError("a one-off task must be served by `serve_one_off_client`")
         case ExecSpec() | FileCopySpec():
             assert controller is not None, "a task controller is required to start an exec process"
             start = controller.run_program(operation) if isinstance(operation, ExecSpec) else controller.copy(operation)
@@ -63,13 +67,13 @@ async def _run_process(process: ExecProcess, input_stream: Inlet[ExecInput], sin
         await sink.send(ExecOutput(data, is_error))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(partial(_forward_input, process, input_stream, nursery.cancel_scope))
+        nursery.start_soon(partial(forward_input, process, input_stream, nursery.cancel_scope))
         code = await process.run(send_output)
         await sink.send(ExecOutput(exit_code=code))
         nursery.cancel_scope.cancel()
 
 
-async def _forward_input(process: ExecProcess, input_stream: Inlet[ExecInput], session_scope: trio.CancelScope) -> None:
+async def forward_input(process: ProcessInput, input_stream: Inlet[ExecInput], session_scope: trio.CancelScope) -> None:
     """Forward the client's input to the exec process. The input stream ends only when the client's connection closes,
     and the process is then stopped.
     """

@@ -60,7 +60,7 @@ def _wait_for_move(context: Context, move: TaskMove, wait: WaitOptions) -> None:
         if not is_marked_for_rebalance(view.task):
             reason = view.task.reason.text if view.task.reason is not None else "no better node is available now"
             exit_with_error(f"{move.task_name} stays on {move.source}: {reason}", ExitCode.FAILED)
-        others = context.ask(ListTasks(service=move.service_id))
+        others = [view for view in context.ask(ListTasks(service=move.service_id)) if view.task.one_off is None]
         newer = [
             other.task
             for other in others

@@ -15,11 +15,13 @@ import tty
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
-from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail, get_exit_code
 from swarm.executors.exec import ExecSpec
+from swarm.model.one_off import OneOffSpec
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.exec_client import ExecClient
 from swarm.wire.messages.exec import ExecInput
 
@@ -34,6 +36,9 @@ FORWARDED_SIGNALS = (
     signal.SIGUSR2,
 )
 """The signals that this command forwards to the exec process."""
+_UNKNOWN_SERVICE_HINT = (
+    "`swarm run` takes a service from `swarm svc ls`; to run an image, use `swarm svc create --name NAME --image IMAGE`"
+)
 
 
 def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
@@ -51,6 +56,30 @@ def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
             fail(error)
         except BrokenPipeError:  # The reader of the output is gone.
             code = 128 + signal.SIGPIPE
+    sys.exit(code)
+
+
+def run_one_off_task(context: Context, service: str, spec: OneOffSpec) -> None:
+    """Run a one-off task, and exit with its command's exit code."""
+    is_terminal = os.isatty(STDIN)
+    if spec.has_terminal and spec.has_input and not is_terminal:
+        exit_with_error("standard input is not a terminal: omit -t", ExitCode.FAILED)
+    with ExecClient(context.socket) as client:
+        try:
+            client.start(service, spec)
+            # Signals and the terminal are left alone until the task has started, so that Ctrl-C ends the wait.
+            while (item := client.next_output()) is not None and item.notice:
+                output.note(item.notice)
+            with _capture_signals() as signals, _use_raw_mode(spec.has_terminal and spec.has_input):
+                code = _OneOffSession(client, spec, signals, None).run()
+        except SwarmError as error:
+            if error.code is ErrorCode.NOT_FOUND and error.text.startswith("there is no service"):
+                exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
+            fail(error)
+        except BrokenPipeError:  # The reader of the output is gone.
+            sys.exit(128 + signal.SIGPIPE)
+        with suppress(SwarmError):  # the stream ends once the task is marked for removal
+            client.next_output()
     sys.exit(code)
 
 
@@ -75,7 +104,9 @@ def get_terminal_size() -> tuple[int, int]:
 class _TerminalSession:
     """Relays input, output and signals until the exec process has exited."""
 
-    def __init__(self, client: ExecClient, exec_spec: ExecSpec, signals: int, inbox: DescriptorInbox) -> None:
+    def __init__(
+        self, client: ExecClient, exec_spec: ExecSpec | OneOffSpec, signals: int, inbox: DescriptorInbox | None
+    ) -> None:
         self._client = client
         self._program = exec_spec
         self._signals = signals
@@ -91,6 +122,7 @@ class _TerminalSession:
     def run(self) -> int:
         """Relay until the process exits, and return its exit code."""
         client = self._client
+        self._write_pending_output()
         # A local terminal may still hold output after the exit code arrives, so drain it too.
         while self._exit_code is None or self._terminal >= 0:
             while self._pending_inputs and client.accepts_input:
@@ -145,11 +177,15 @@ class _TerminalSession:
         client = self._client
         while client.output:
             item = client.pop_output()
-            if item.is_direct:
+            if item.notice:
+                output.note(item.notice)
+            if item.is_direct and self._inbox is not None:
                 self._terminal = self._inbox.receive()
                 os.set_blocking(self._terminal, True)
             _write_all(STDERR if item.is_error else STDOUT, item.data)
             self._exit_code = item.exit_code
+        if client.has_failed and self._exit_code is None:
+            client.wait()  # raises the error
         if client.has_ended and self._exit_code is None:
             exit_with_error(
                 "the connection to the exec process was closed, which terminates the process", ExitCode.UNREACHABLE
@@ -168,6 +204,22 @@ class _TerminalSession:
                 self._client.send(ExecInput(signal=signal.Signals(number).name))
             else:
                 sys.exit(128 + number)
+
+
+class _OneOffSession(_TerminalSession):
+    """A session with a one-off task. A container's first process ignores every signal that it has no handler for, so
+    this command does not rely on forwarding to end the task. It exits, which stops the task with its stop signal.
+    """
+
+    _was_interrupted = False
+
+    def _forward_signals(self, signal_numbers: bytes) -> None:
+        """Exit on SIGTERM, SIGHUP or a second SIGINT, and forward the other signals."""
+        for number in signal_numbers:
+            if number in (signal.SIGTERM, signal.SIGHUP) or (number == signal.SIGINT and self._was_interrupted):
+                sys.exit(128 + number)
+            self._was_interrupted |= number == signal.SIGINT
+        super()._forward_signals(signal_numbers)
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

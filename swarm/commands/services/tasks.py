@@ -19,6 +19,7 @@ from swarm.model.usage import TaskUsage
 from swarm.plan.services.restart import describe_restart_delay
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import GetTask, ListTasks, TaskView
+from swarm.wire.messages.one_off import RemoveOneOffTask
 from swarm.wire.messages.usage import GetUsage
 
 USAGE_TIMEOUT_S = 5.0
@@ -41,12 +42,21 @@ def inspect(context: Context, names: Sequence[str], now: float) -> None:
     )
 
 
+def remove_one_off_tasks(context: Context, names: Sequence[str]) -> None:
+    """Stop and remove one-off tasks, and print their IDs. Nothing is removed if one of the names is unknown."""
+    ids = dict.fromkeys(context.ask(GetTask(name)).task.id for name in names)
+    removed = [context.ask(RemoveOneOffTask(id)) for id in ids]
+    context.show(removed, removed, lambda: output.print_lines(removed))
+
+
 def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     task, status = view.task, view.task.status
     yield "ID", task.id
     yield "Name", view.name
     yield "Service", f"{view.service_name} ({task.service_id}), revision {task.revision}"
     yield "Runs", view.image
+    if task.one_off is not None:
+        yield "One-off command", task.one_off.text or "the service's command"
     yield "Node", f"{view.node_name} ({task.node_id})" if task.node_id else "not placed"
     yield "Desired state", task.desired.name.lower()
     yield "Current state", format_state(view, now)
@@ -87,7 +97,7 @@ def _build_task_rows(views: Sequence[TaskView], now: float, context: Context) ->
     previous, is_measured = "", any(view.usage for view in views)
     for view in views:
         task = view.task
-        is_older = view.name == previous and not context.is_template
+        is_older = view.name == previous and task.one_off is None and not context.is_template
         previous = view.name
         yield (
             task.id if context.whole else task.id[: output.SHORT_ID_LENGTH],

@@ -1,4 +1,4 @@
-"""Declares the `swarm exec` and `swarm cp` commands."""
+"""Declares the `swarm exec`, `swarm run` and `swarm cp` commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ app = typer.Typer(help="", **GROUP_SETTINGS)
 
 
 class ExecCommand(PanelCommand):
-    """The `exec` command. All arguments from the program's name on belong to the program: `exec -it web ls -l`, `exec
+    """The `exec` or `run` command. All arguments from the program's name on belong to the program: `exec -it web ls -l`, `exec
     web -it -- ls -l`.
     """
 
@@ -93,6 +93,56 @@ def run(
         columns,
     )
     terminal.run_exec(build_context(socket), name, program)
+
+
+@app.command("run", cls=ExecCommand)
+def run_one_off_task(
+    service: Annotated[
+        str,
+        typer.Argument(
+            metavar="SERVICE",
+            help="Service, or a slot such as db.2 to use that slot's volumes",
+            autocompletion=completion.services,
+        ),
+    ],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[--] [COMMAND ARG...]", help="Command to run (default: the service's)"),
+    ] = None,
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Keep standard input open")] = False,
+    tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-TTY")] = False,
+    user: Annotated[
+        str, typer.Option("--user", "-u", metavar="USER[:GROUP]", help="User to run as (default: the service's)")
+    ] = "",
+    workdir: Annotated[str, typer.Option("--workdir", "-w", help="Working directory (default: the service's)")] = "",
+    env: Annotated[
+        list[str] | None, typer.Option("--env", "-e", metavar="NAME=VALUE", help="Set an environment variable")
+    ] = None,
+    entrypoint: Annotated[
+        str | None, typer.Option("--entrypoint", help="Override the entrypoint; an empty value removes it")
+    ] = None,
+    rm: Annotated[bool, typer.Option("--rm", hidden=True)] = False,  # a habit from Docker; the task is always removed
+    socket: Socket = None,
+) -> None:
+    """Run a command in a one-off task with a service's image and settings.
+
+    The task has the service's environment, secrets, configs, networks and volumes, and gets no traffic. Exits with the
+    command's exit code. The task is removed when the command or swarm run exits.
+    """
+    import shlex
+
+    from swarm.commands.common.context import parse_name_argument, report_usage_errors
+    from swarm.commands.exec import terminal
+    from swarm.model.one_off import OneOffSpec
+    from swarm.model.specs import NO_ENTRYPOINT
+
+    name, _, slot = parse_name_argument("SERVICE", service).partition(".")
+    with report_usage_errors("--entrypoint"):
+        words = () if entrypoint is None else tuple(shlex.split(entrypoint)) or NO_ENTRYPOINT
+    rows, columns = terminal.get_terminal_size() if tty else (0, 0)
+    variables = terminal.resolve_env_flags(env or ())
+    spec = OneOffSpec(tuple(command or ()), tty, interactive, user, workdir, variables, words, rows, columns, slot)
+    terminal.run_one_off_task(build_context(socket), name, spec)
 
 
 @app.command()

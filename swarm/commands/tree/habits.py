@@ -21,7 +21,6 @@ _TOP_LEVEL_HINTS = {
     "join-token": "To print a join token: swarm token worker, or swarm token manager",
     "start": "To start this machine's node: swarm up --detach",
     "restart": f"{_RESTART_HINT}; this machine's node: swarm stop, then swarm up --detach",
-    "run": _CREATE_HINT,
     "create": _CREATE_HINT,
     "deploy": "To deploy a Compose file: swarm stack deploy -f FILE NAME",
     "ls": "To list services: swarm svc ls; machines: swarm node ls",

@@ -50,6 +50,18 @@ def task_inspect(
     tasks.inspect(context, names, now())
 
 
+@task.command("rm")
+@pass_context
+def task_rm(
+    context: Context,
+    names: Annotated[list[str], make_names_argument(completion.tasks)],
+) -> None:
+    """Stop and remove one-off tasks that swarm run started."""
+    from swarm.commands.services import tasks
+
+    tasks.remove_one_off_tasks(context, names)
+
+
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
 

@@ -83,6 +83,8 @@ def build_container_config(
     }
     if spec.command:
         config["Entrypoint"] = [] if spec.command == NO_ENTRYPOINT else list(spec.command)
+    if workload.one_off is not None:
+        config["StdinOnce"] = spec.open_stdin  # the end of the client's input closes the container's stdin
     if spec.args:
         config["Cmd"] = list(spec.args)
     for key, text in (
@@ -196,6 +198,8 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
         host["CpuQuota"] = max(CPU_QUOTA_US_MIN, limits.nano_cpus * CPU_PERIOD_US // NANOSECONDS_PER_SECOND)
     if requirements.pids_limit > 0:
         host["PidsLimit"] = requirements.pids_limit
+    if workload.one_off is not None and workload.one_off.rows > 0 and workload.one_off.columns > 0:
+        host["ConsoleSize"] = [workload.one_off.rows, workload.one_off.columns]
     if spec.read_only:
         host["ReadonlyRootfs"] = True
     if spec.oom_score_adj:

@@ -26,11 +26,11 @@ from swarm.model.users import CPU, MEMORY, is_in_stack
 
 _UNPRIVILEGED_KEYS = frozenset({
     "Image", "Env", "Labels", "Tty", "OpenStdin", "StopTimeout", "HostConfig", "Entrypoint", "Cmd", "WorkingDir", "User",
-    "Hostname", "StopSignal", "Healthcheck", "ExposedPorts",
+    "Hostname", "StopSignal", "Healthcheck", "ExposedPorts", "StdinOnce",
 })  # fmt: skip
 _UNPRIVILEGED_HOST_KEYS = frozenset({
     "RestartPolicy", "Memory", "MemorySwap", "CpuPeriod", "CpuQuota", "PidsLimit", "ReadonlyRootfs", "Init", "GroupAdd",
-    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts",
+    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts", "ConsoleSize",
 })  # fmt: skip
 
 

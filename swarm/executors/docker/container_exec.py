@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from itertools import count
 
@@ -145,35 +145,13 @@ class ContainerExecProcess:
         if self._is_read is not None:
             await self._is_read.wait()
         else:
-            await (self._copy_raw_output(output) if self._has_terminal else self._copy_framed_output(output))
+            await copy_engine_output(self._connection.receive, output, has_terminal=self._has_terminal)
         backoff = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S)
         # The Engine API has no call that waits for the end of an exec process, so poll.
         while (exec_info := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:  # noqa: ASYNC110
             await trio.sleep(backoff.next_delay_s())
         self._code = int(exec_info["ExitCode"] or 0)
         return self._code
-
-    async def _copy_raw_output(self, output: ExecOutputCallback) -> None:
-        while data := await self._connection.receive():
-            await output(data, False)
-
-    async def _copy_framed_output(self, output: ExecOutputCallback) -> None:
-        buffer, frame_remaining, is_error = b"", 0, False
-        while data := await self._connection.receive():
-            buffer += data
-            while buffer:
-                if not frame_remaining:
-                    if len(buffer) < FRAME_HEADER_BYTES:
-                        break
-                    is_error, frame_remaining = (
-                        buffer[0] == STDERR_STREAM_TYPE,
-                        int.from_bytes(buffer[4:FRAME_HEADER_BYTES], "big"),
-                    )
-                    buffer = buffer[FRAME_HEADER_BYTES:]
-                    continue
-                part, buffer = buffer[:frame_remaining], buffer[frame_remaining:]
-                frame_remaining -= len(part)
-                await output(part, is_error)
 
     async def send(self, data: bytes) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
@@ -242,6 +220,29 @@ class ContainerExecProcess:
                 await killer.run(_discard_output)
             finally:
                 await killer.disconnect()
+
+
+async def copy_engine_output(
+    receive: Callable[[], Awaitable[bytes]], output: ExecOutputCallback, *, has_terminal: bool
+) -> None:
+    """Forward a process's output from an engine connection until it ends. Without a terminal, the engine sends frames."""
+    buffer, frame_remaining, is_error = b"", 0, False
+    while data := await receive():
+        if has_terminal:
+            await output(data, False)
+            continue
+        buffer += data
+        while buffer:
+            if not frame_remaining:
+                if len(buffer) < FRAME_HEADER_BYTES:
+                    break
+                is_error = buffer[0] == STDERR_STREAM_TYPE
+                frame_remaining = int.from_bytes(buffer[4:FRAME_HEADER_BYTES], "big")
+                buffer = buffer[FRAME_HEADER_BYTES:]
+                continue
+            part, buffer = buffer[:frame_remaining], buffer[frame_remaining:]
+            frame_remaining -= len(part)
+            await output(part, is_error)
 
 
 async def _discard_output(data: bytes, is_error: bool) -> None:

@@ -21,6 +21,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import trio
 from attrs import evolve, frozen
 
+from swarm.executors.attach import AttachedStreams
 from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskExited, TemporaryError, Workload
 from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
 from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
@@ -32,6 +33,7 @@ from swarm.executors.docker.config import (
     list_host_ports,
 )
 from swarm.executors.docker.connection.engine import EngineRefused
+from swarm.executors.docker.container_attach import attach_container
 from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
 from swarm.executors.docker.foreign_writers import check_no_foreign_writer
 from swarm.executors.docker.hidden_mounts import parse_container_mounts
@@ -259,6 +261,11 @@ class DockerController:
     @_redact_errors
     async def run_program(self, program: ExecSpec) -> ExecProcess:
         return await self._services.programs.run(self._name, program)
+
+    @_redact_errors
+    async def attach(self) -> AttachedStreams:
+        assert self._workload.one_off is not None, "only a one-off task can be attached to"
+        return await attach_container(self._services.programs.engine, self._name, self._workload.one_off)
 
     @_redact_errors
     async def copy(self, copy: FileCopySpec) -> ExecProcess:

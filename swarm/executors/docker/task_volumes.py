@@ -121,9 +121,9 @@ async def find_inherited_volumes(
     """Return the anonymous volumes of the slot's previous container, by mount point. `listed` are the service's
     containers on this engine.
 
-    Jobs inherit nothing: each job run starts with empty volumes.
+    Jobs and one-off tasks inherit nothing: each run starts with empty volumes.
     """
-    if isinstance(workload.spec.mode, ReplicatedJob | GlobalJob):
+    if isinstance(workload.spec.mode, ReplicatedJob | GlobalJob) or workload.one_off is not None:
         return {}
     last = find_predecessor(listed, workload)
     if last is None or not may_have_volumes(last):

@@ -32,6 +32,7 @@ from swarm.executors.process.health import HealthProbe, has_health_command, reso
 from swarm.executors.process.launch import LaunchParameters, parse_stop_signal
 from swarm.executors.process.layout import TaskLayout
 from swarm.executors.process.output import ProcessOutput
+from swarm.executors.process.process_attach import ProcessStreams
 from swarm.executors.process.process_exec import HostExecProcess, ProcessExecRunner
 from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import TaskRecord
@@ -42,6 +43,7 @@ from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
+from swarm.ports.system.standard_streams import StandardStreams
 
 START_TIMEOUT_S = 30.0
 """Seconds that the supervising shell has to execute the task's command after the shell starts. This normally takes a
@@ -79,6 +81,8 @@ class ProcessController:
         self._on_started = started
         self._on_exited = ended
         self._exec_runner = neighbourhood
+        self._attached: ProcessStreams | None = None
+        """The streams of a one-off task's client. They do not outlive the daemon, and neither does such a task."""
         self._stop_signal = parse_stop_signal(spec.stop_signal)
         self._grace_s = STOP_GRACE_S if spec.stop_grace_s is None else max(0.0, spec.stop_grace_s)
 
@@ -147,6 +151,18 @@ class ProcessController:
         return ProcessOutput(
             layout, options, self._disk_state.has_ended, partial(witness.flush_and_check_pending, layout)
         )
+
+    async def attach(self) -> ProcessStreams:
+        """Create the pipes or the terminal with which `start` will start a one-off task."""
+        spec, account = self._workload.one_off, self._prepare_launch().account
+        assert spec is not None, "only a one-off task can be attached to"
+        size = (spec.rows, spec.columns) if spec.has_terminal else None
+        try:
+            streams = StandardStreams(size=size, has_input=spec.has_input, owner=account.user_id if account else -1)
+        except OSError as error:
+            raise TemporaryError(f"cannot open the task's standard streams: {error.strerror}") from None
+        self._attached = ProcessStreams(streams, self._disk_state.find_live_shell)
+        return self._attached
 
     async def run_program(self, program: ExecSpec) -> HostExecProcess:
         self._check_task_is_running()
@@ -224,7 +240,10 @@ class ProcessController:
             )
             if any(text.startswith("memory:") for text in group.unenforced):
                 disk.append_bytes(layout.record, f"memory {launch.limit_memory_bytes}\n".encode())
-            processes.spawn(processes.SpawnRequest(arguments, launch.env, opened))
+            if self._attached is None:
+                processes.spawn(processes.SpawnRequest(arguments, launch.env, opened))
+            else:
+                self._spawn_attached(self._attached, arguments, launch, opened[RECORD_FD])
         except OSError as error:
             if error.errno == errno.E2BIG:
                 raise ExecutorError("the command's arguments and environment exceed this host's size limit") from None
@@ -233,6 +252,16 @@ class ProcessController:
         finally:
             disk.close([*opened.values()])
         return _describe_unenforced_limits(group.unenforced)
+
+    def _spawn_attached(
+        self, attached: ProcessStreams, arguments: tuple[str, ...], launch: LaunchParameters, record_fd: int
+    ) -> None:
+        """Start the supervising shell with the client's streams. Raises `OSError`."""
+        if not attached.streams.child_fds:
+            raise ExecutorError("the client has disconnected")
+        descriptors = {**attached.streams.child_fds, RECORD_FD: record_fd}
+        processes.spawn(processes.SpawnRequest(attached.wrap_command_line(arguments), launch.env, descriptors))
+        attached.streams.close_child_ends()
 
     def _prepare_files(self, launch: LaunchParameters) -> None:
         """Create the task's working directory, and make the task's user the owner of that directory and of its secrets

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from swarm.model.ids import NodeId, is_id
 from swarm.model.objects import Node, Task
+from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
 
 if TYPE_CHECKING:
     from swarm.model.store.view import StoreView
@@ -34,6 +35,8 @@ def format_node_name(view: StoreView, id: NodeId) -> str:
 def format_task_name(view: StoreView, task: Task) -> str:
     """Return a task's display name, such as `web.3`, or `agent.w1` if it has no slot. If its spec is gone, return its ID."""
     spec = view.spec_of(task)
+    if spec is not None and task.one_off is not None:
+        return f"{spec.name}.{ONE_OFF_NAME_SUFFIX}"
     return (
         task.id
         if spec is None

@@ -20,6 +20,7 @@ from swarm.model.codec.construct import make_copier
 from swarm.model.failures import TaskFailure
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
+from swarm.model.one_off import build_one_off_spec
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, Stack, StackPart
@@ -48,7 +49,7 @@ class StoreTables:
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
         "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "images", "networks",
-        "published", "shared", "stacks", "volumes",
+        "published", "_one_offs", "shared", "stacks", "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -72,6 +73,8 @@ class StoreTables:
         self.images = ImagePlatformTable()
         self._holders: dict[NodeId, NodeTaskTotals] = {}
         self._pending: dict[TaskId, None] = {}
+        self._one_offs: dict[ServiceId, dict[TaskId, None]] = {}
+        """The one-off tasks of each service that has any. They are in no slot of the service's `ServiceIndex`."""
         self._node_ids = PrefixIndex()
         self._service_ids = PrefixIndex()
         self._task_ids = PrefixIndex()
@@ -102,11 +105,13 @@ class StoreTables:
         """Return the spec that the task was created from. The spec is kept for as long as the task exists."""
         lineage = self._lineages.get(task.service_id)
         use = None if lineage is None else lineage.get_entry(task.revision)
-        return None if use is None else use.revision.spec
+        if use is None:
+            return None
+        return use.revision.spec if task.one_off is None else build_one_off_spec(use.revision.spec)
 
     def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
         lineage = self._lineages.get(task.service_id)
-        if lineage is None or lineage.tasks != 1 or lineage.id not in self._services:
+        if lineage is None or lineage.tasks != 1 or lineage.id not in self._services or lineage.id in self._one_offs:
             return None
         use = lineage.get_entry(task.revision)
         return None if use is None else use.revision.spec
@@ -144,6 +149,14 @@ class StoreTables:
         lineage = self._lineages.get(id)
         return () if lineage is None else ServiceTasks(lineage, self._tasks)
 
+    def one_off_tasks_of(self, id: ServiceId) -> Collection[Task]:
+        """Return the service's one-off tasks, in order of creation."""
+        ids = self._one_offs.get(id)
+        return () if ids is None else tuple([self._tasks[task_id] for task_id in ids])
+
+    def list_services_with_one_off_tasks(self) -> list[ServiceId]:
+        return sorted(self._one_offs)
+
     def count_tasks_of_service(self, id: ServiceId) -> int:
         lineage = self._lineages.get(id)
         return 0 if lineage is None else lineage.tasks
@@ -154,7 +167,7 @@ class StoreTables:
         return 0 if lineage is None else lineage.changes
 
     def list_services_with_tasks(self) -> list[ServiceId]:
-        return [id for id, lineage in self._lineages.items() if lineage.tasks]
+        return [id for id, lineage in self._lineages.items() if lineage.tasks or id in self._one_offs]
 
     def tasks_of_node(self, id: NodeId) -> Collection[Task]:
         """Return all tasks that are assigned to the node, sorted by ID."""
@@ -307,6 +320,8 @@ class StoreTables:
                     self._remove_from_pending(after.id)
             elif after.status.state <= PENDING:
                 self._restore_pending_task(after.id)
+        if task.one_off is not None:  # it holds the revision's reservations, but none of its host ports
+            use = RevisionEntry(evolve(use.revision, spec=build_one_off_spec(use.revision.spec)))
         if before is not None and before.node_id:
             self._update_node_totals(before, after, use, lineage)
         elif after is not None and after.node_id:
@@ -315,8 +330,11 @@ class StoreTables:
     def _insert_task(self, task: Task, service_index: ServiceIndex, revision_entry: RevisionEntry) -> None:
         self._tasks[task.id] = task
         self._task_ids.add(task.id)
-        service_index.put(task.slot, add_id(service_index.get_task_ids(task.slot), task.id))
-        service_index.tasks += 1
+        if task.one_off is None:
+            service_index.put(task.slot, add_id(service_index.get_task_ids(task.slot), task.id))
+            service_index.tasks += 1
+        else:
+            self._one_offs.setdefault(service_index.id, {})[task.id] = None
         revision_entry.tasks += 1
         if task.status.state <= PENDING:
             self._pending[task.id] = None
@@ -324,8 +342,13 @@ class StoreTables:
     def _remove_task(self, task: Task, service_index: ServiceIndex, revision_entry: RevisionEntry) -> None:
         del self._tasks[task.id]
         self._task_ids.remove(task.id)
-        service_index.put(task.slot, remove_id(service_index.get_task_ids(task.slot), task.id))
-        service_index.tasks -= 1
+        if task.one_off is None:
+            service_index.put(task.slot, remove_id(service_index.get_task_ids(task.slot), task.id))
+            service_index.tasks -= 1
+        else:
+            del self._one_offs[service_index.id][task.id]
+            if not self._one_offs[service_index.id]:
+                del self._one_offs[service_index.id]
         revision_entry.tasks -= 1
         if task.status.state <= PENDING:
             self._remove_from_pending(task.id)
@@ -447,7 +470,8 @@ class StoreTables:
 def _get_task_usage_flags(task: Task) -> tuple[bool, bool]:
     """Return (is active, holds its reservations) for a task on a node.
 
-    Both flags are False unless the task's state is between ASSIGNED and RUNNING.
+    Both flags are False unless the task's state is between ASSIGNED and RUNNING. A one-off task is never active,
+    because it does not count as a replica.
     """
     holds = PENDING < task.status.state <= RUNNING
-    return holds and task.desired <= COMPLETE, holds
+    return holds and task.desired <= COMPLETE and task.one_off is None, holds

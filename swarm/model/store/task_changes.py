@@ -98,6 +98,7 @@ def _inherit_running_at(new: TaskStatus, before: TaskStatus) -> TaskStatus:
 def validate_task_update(before: Task, after: Task) -> TransactionRefusal | None:
     """Return a refusal if replacing a task with `after` would change its identity, or None if the update is valid."""
     same = before.service_id == after.service_id and before.revision == after.revision and before.slot == after.slot
+    same = same and (before.one_off is None) is (after.one_off is None)
     if same and before.node_id in (NO_NODE, after.node_id):
         return None
     text = f"task {before.id} cannot change its service, revision, slot or node; create a new task"

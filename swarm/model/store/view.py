@@ -90,7 +90,10 @@ class StoreView(Protocol):
     def revision(self, service_id: ServiceId, number: RevisionNumber) -> Revision | None: ...
 
     def spec_of(self, task: Task) -> ServiceSpec | None:
-        """Return the spec that the task was created from. It is None only if the task's service no longer exists."""
+        """Return the spec that the task was created from. It is None only if the task's service no longer exists.
+
+        For a one-off task, the result is the revision's spec as `build_one_off_spec` changes it.
+        """
         ...
 
     def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
@@ -112,7 +115,18 @@ class StoreView(Protocol):
         """Return the service's revisions, in ascending order of number."""
         ...
 
-    def tasks_of_service(self, id: ServiceId) -> Collection[Task]: ...
+    def tasks_of_service(self, id: ServiceId) -> Collection[Task]:
+        """Return the tasks in the service's slots. One-off tasks are in no slot, and are omitted."""
+        ...
+
+    def one_off_tasks_of(self, id: ServiceId) -> Collection[Task]:
+        """Return the service's one-off tasks, in order of creation."""
+        ...
+
+    def list_services_with_one_off_tasks(self) -> Collection[ServiceId]:
+        """Return the sorted IDs of the services that have one-off tasks, including removed services."""
+        ...
+
     def count_tasks_of_service(self, id: ServiceId) -> int:
         """Return the number of the service's tasks, including finished ones."""
         ...

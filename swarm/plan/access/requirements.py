@@ -141,7 +141,12 @@ def get_sidecar_target(spec: ServiceSpec) -> str:
 def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
     """Return the service's current spec, followed by the spec of each revision that has unfinished tasks."""
     running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
-    return [service.spec, *filter(None, map(view.spec_of, running.values()))]
+    one_offs = (view.revision(service.id, task.revision) for task in view.one_off_tasks_of(service.id))
+    return [
+        service.spec,
+        *filter(None, map(view.spec_of, running.values())),
+        *(revision.spec for revision in one_offs if revision is not None),
+    ]
 
 
 def find_new_requirements(

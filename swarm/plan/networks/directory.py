@@ -126,6 +126,7 @@ class NetworkDirectory:
                 service_id = self._unread.pop()
                 self.update_service(view, service_id)
                 self._unread_tasks = [task.id for task in view.tasks_of_service(service_id)]
+                self._unread_tasks += [task.id for task in view.one_off_tasks_of(service_id)]
             else:
                 self.update_task(view, self._unread_tasks.pop())
         return True
@@ -420,13 +421,13 @@ def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
     node = view.node(task.node_id) if is_placed else None
     addresses = (
         {address.network.casefold(): address for address in task.status.addresses}
-        if is_discoverable(task, node)
+        if is_discoverable(task, node) and task.one_off is None  # a one-off task has no DNS name
         else {}
     )
     lines: list[tuple[str, NetworkEndpoint | NetworkPeer]] = []
     for use in spec.task.networks:
         key = use.name.casefold()
-        if task.is_live:
+        if task.is_live and task.one_off is None:
             lines.append((key, _build_service_endpoint(make_revision_key(task.service_id, task.revision), spec, use)))
         if node is not None:
             lines.append((key, build_network_peer(node)))

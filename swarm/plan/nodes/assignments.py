@@ -107,8 +107,9 @@ class AssignmentTracker:
             sent = _to_sent_task(task)
             if task.id not in self._sent_tasks:
                 users = self._spec_users.get(sent.spec, 0)
-                if users == 0 and (spec := view.spec_of(task)) is not None:
-                    specs.append((sent.spec, spec))
+                # Replicas and one-off tasks share the revision's spec. The node derives a one-off task's spec from it.
+                if users == 0 and (revision := view.revision(*sent.spec)) is not None:
+                    specs.append((sent.spec, revision.spec))
                 self._spec_users[sent.spec] = users + 1
             self._sent_tasks[task.id] = sent
         return tuple(specs)

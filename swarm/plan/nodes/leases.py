@@ -65,9 +65,8 @@ class LeaseTracker:
 def find_lease_holders(view: StoreView) -> frozenset[NodeId]:
     """Return the nodes that have live tasks of at-most-one services."""
     services = [service.id for service in view.services() if service.spec.at_most_one]
-    return frozenset(
-        task.node_id for id in services for task in view.tasks_of_service(id) if task.node_id and task.is_live
-    )
+    tasks = (task for id in services for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id)))
+    return frozenset(task.node_id for task in tasks if task.node_id and task.is_live)
 
 
 def list_possibly_running_tasks(view: StoreView, node: Node, now: Instant) -> list[Task]:

@@ -91,7 +91,7 @@ def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:
 
 def _describe_unplaced_replacement(view: StoreView, task: Task) -> str:
     """Explain why the task's replacement has no node yet. Return an empty string if it has one or there is no replacement."""
-    for other in view.slots_of_service(task.service_id).get(task.slot, ()):
+    for other in () if task.one_off else view.slots_of_service(task.service_id).get(task.slot, ()):
         if not other.node_id and other.desired <= TaskState.RUNNING and other.status.error:
             service = view.service(task.service_id)
             return (

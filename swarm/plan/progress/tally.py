@@ -94,7 +94,7 @@ class TaskTally:
             before, after = event.before, event.after
             self.changes[event.kind] += 1
             match event.object:
-                case Task() as task:
+                case Task() as task if task.one_off is None:
                     if not self._counted or index > self._counted.get(task.service_id, 0):
                         self._apply_task_change(before, after)
                 case Service(id=id):
@@ -110,7 +110,7 @@ class TaskTally:
         counts: Counter[ServiceId] = Counter()
         for node_id in self._down:
             for task in view.tasks_of_node(node_id):
-                counts[task.service_id] += task.status.state is RUNNING and task.is_live
+                counts[task.service_id] += task.status.state is RUNNING and task.is_live and not task.one_off
         return counts
 
     def _update_service(self, id: ServiceId, service: Service | None) -> None:

@@ -15,6 +15,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.one_off.exclusion import describe_one_off_task, find_exclusive_one_off_task
 from swarm.plan.scheduler.filters import describe_filter_failure, find_first_failure, is_ready
 from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.requirements import PlacementDemand
@@ -40,6 +41,10 @@ def group_by_affinity(
     Each affinity is computed lazily, so that it takes into account the volume claims recorded while placing the
     previous group.
     """
+    if one_off := find_exclusive_one_off_task(view, service.id):
+        text = f"waiting for {describe_one_off_task(view, one_off)} to finish (--at-most-one)"
+        yield list(tasks), VolumeAffinity(frozenset(), text)
+        return
     parts: dict[tuple[tuple[str, ...], frozenset[NodeId], str], list[Task]] = {}
     for task in tasks:
         names = tuple([volume.name for volume in list_slot_volumes(spec, service.id, task.slot)])
@@ -48,11 +53,11 @@ def group_by_affinity(
         parts.setdefault((names, in_use, task.id if is_alone else ""), []).append(task)
     for (_, in_use, _), part in parts.items():
         slot = part[0].slot
-        affinity = _intersect_affinities(
+        affinity = intersect_affinities(
             compute_volume_affinity(view, service, spec, slot, claims), compute_sidecar_affinity(view, spec, slot)
         )
-        affinity = _intersect_affinities(
-            _intersect_affinities(affinity, compute_network_owner_affinity(view, spec, slot)),
+        affinity = intersect_affinities(
+            intersect_affinities(affinity, compute_network_owner_affinity(view, spec, slot)),
             compute_csi_affinity(view, spec, part[0], claims),
         )
         if affinity is not None and in_use & affinity.nodes:
@@ -65,7 +70,7 @@ def group_by_affinity(
         yield part, affinity
 
 
-def _intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity | None) -> VolumeAffinity | None:
+def intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity | None) -> VolumeAffinity | None:
     """Return an affinity that allows only the nodes that satisfy both arguments. None means no restriction."""
     if first is None or second is None:
         return first or second

@@ -12,6 +12,7 @@ from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING
+from swarm.plan.one_off.exclusion import find_exclusive_one_off_task
 from swarm.plan.scheduler import report
 from swarm.plan.scheduler.by_volume import describe_affinity_failure, group_by_affinity, record_volume_claims
 from swarm.plan.scheduler.filters import format_no_node_error
@@ -44,6 +45,8 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
         memory.forget(key)
         return True
     if has_node_affinity(view, revision.spec):
+        return _place_with_affinity(scheduler_run, key, group, revision.spec)
+    if find_exclusive_one_off_task(view, service.id):  # `group_by_affinity` then allows no node
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
     if service.update_status is not None and place_on_prefetching_nodes(scheduler_run, group, revision.spec):
         return False
@@ -85,7 +88,7 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
     for id in {*ids} - {task.id for task in waiting}:
         del scan.left[id]
     for tasks, affinity in group_by_affinity(view, service, spec, waiting, scheduler_run.claims):
-        pour = _prepare_placer(scheduler_run, memory.get_demand(spec, view), affinity, node_counts)
+        pour = prepare_placer(scheduler_run, memory.get_demand(spec, view), affinity, node_counts)
         if pour is None:
             return False
         placed = _assign_tasks(scheduler_run, group, tasks, pour)
@@ -111,7 +114,7 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
     return True
 
 
-def _prepare_placer(
+def prepare_placer(
     scheduler_run: SchedulerRun, demand: PlacementDemand, affinity: VolumeAffinity | None, node_counts: GroupNodeCounts
 ) -> GroupPlacer | None:
     """Return a `GroupPlacer` for the group, restricted to the nodes of `affinity` if that is given.

@@ -122,11 +122,15 @@ class SchedulerMemory:
         self.blocked: dict[str, None] = {}
         """The keys of the groups that have tasks for which no node was found."""
         self.preassigned: dict[TaskId, None] = {}
-        """The new tasks that are preassigned to a node, in order. They are planned before any group."""
+        """The new tasks that are preassigned to a node, and the new one-off tasks, in order. They are planned one by
+        one, before any group.
+        """
         self.waiting: dict[NodeId, dict[TaskId, None]] = {}
         """The preassigned tasks that do not fit their node, or whose node is unknown, by node. An update step also waits
         here for its predecessor to release the node that has pulled its image.
         """
+        self.polled: set[TaskId] = set()
+        """The one-off tasks for which no node was found. Each is planned again when its timer fires."""
         self.stopped: dict[TaskId, None] = {}
         """The tasks that were asked to stop before they were placed."""
         self.in_flight: dict[TaskId, NodeId] = {}
@@ -164,6 +168,7 @@ class SchedulerMemory:
                 and task.service_id == group.service_id
                 and task.revision == group.revision
                 and not task.node_id
+                and task.one_off is None
                 and task.desired <= COMPLETE
             ):
                 # Same group as the previous task, which is already queued.
@@ -193,7 +198,7 @@ class SchedulerMemory:
             return ""
         if task.service_id in self.aside:
             return ""
-        if task.node_id:
+        if task.node_id or task.one_off is not None:
             self.preassigned[task.id] = None
             return task.id
         key = make_revision_key(task.service_id, task.revision)
@@ -223,7 +228,8 @@ class SchedulerMemory:
 
     def drop(self, task: Task) -> None:
         """Remove a task that is no longer pending."""
-        if task.node_id:
+        if task.node_id or task.one_off is not None:
+            self.polled.discard(task.id)
             self.preassigned.pop(task.id, None)
             waiting = self.waiting.get(task.node_id)
             if waiting is not None and waiting.pop(task.id, task) is None and not waiting:
@@ -296,7 +302,7 @@ class SchedulerMemory:
 
     def _handle_placed_task_change(self, before: Task, after: Task) -> Iterable[str]:
         ended = before.status.state <= RUNNING < after.status.state
-        if ended and (after.status.state == _FAILED or after.status.state == _REJECTED):
+        if ended and after.one_off is None and (after.status.state == _FAILED or after.status.state == _REJECTED):
             self.failures.record(make_revision_key(after.service_id, after.revision), after)
         if after.node_id and (ended or before.desired <= COMPLETE < after.desired):
             return self._handle_capacity_freed(after.node_id)

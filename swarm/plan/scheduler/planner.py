@@ -15,7 +15,7 @@ from itertools import islice
 
 from swarm.model.changes import Kind
 from swarm.model.events import Event
-from swarm.model.ids import IdGenerator, Instant
+from swarm.model.ids import IdGenerator, Instant, TaskId
 from swarm.model.objects import Cluster, Node, Task
 from swarm.model.states import PENDING
 from swarm.model.store.view import StoreView
@@ -23,6 +23,7 @@ from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.scheduler.groups import place_group
 from swarm.plan.scheduler.memory import CONTINUE_PLANNING_KEY, RETRY_BLOCKED_GROUPS_KEY, PendingGroup, SchedulerMemory
+from swarm.plan.scheduler.one_off import place_one_off_task
 from swarm.plan.scheduler.singletons import place_singletons
 from swarm.plan.scheduler.turn import PLACEMENTS_PER_PLAN_MAX, SchedulerRun, is_no_longer_pending
 
@@ -60,7 +61,10 @@ class Scheduler:
                 del memory.in_flight[after.id]  # its own decision: the most frequent event, so checked first
                 return ()
             assert before is None or isinstance(before, Task)
-            return memory.handle_task_change(before, after)
+            keys = memory.handle_task_change(before, after)
+            if before is not None and before.one_off is not None and memory.blocked:
+                return (*keys, RETRY_BLOCKED_GROUPS_KEY)  # even a pending one-off task holds back at-most-one tasks
+            return keys
         if kind is Kind.NODE:
             assert before is None or isinstance(before, Node)
             assert after is None or isinstance(after, Node)
@@ -86,6 +90,8 @@ class Scheduler:
                 memory.queue[key] = None
             elif key == RETRY_BLOCKED_GROUPS_KEY:
                 memory.queue.update(memory.blocked)
+            elif key in memory.polled:
+                memory.preassigned[TaskId(key)] = None
         turn = SchedulerRun(view, memory, now)
         if memory.fleet.refresh(view, turn.nodes_left) and memory.load(view, TASKS_LOADED_PER_PLAN_MAX):
             _schedule_pending_work(turn)
@@ -109,7 +115,10 @@ def _schedule_pending_work(scheduler_run: SchedulerRun) -> None:
         task = scheduler_run.view.task(id)
         if task is None or is_no_longer_pending(task):
             continue
-        if task.node_id:
+        if task.one_off is not None:
+            with working_on(task.service_id):
+                place_one_off_task(scheduler_run, task)
+        elif task.node_id:
             with working_on(task.service_id):
                 scheduler_run.confirm(task)
         else:  # the task waited for its predecessor to release a node (see `prefetched.py`)

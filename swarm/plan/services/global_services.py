@@ -41,7 +41,7 @@ class GlobalPlanner(Orchestrator):
         return True
 
     def owns_task(self, task: Task) -> bool:
-        return task.slot == 0 and task.job_iteration is None
+        return task.slot == 0 and task.job_iteration is None and task.one_off is None
 
     def is_node_change_relevant(self, before: Node | None, after: Node | None) -> bool:
         return affects_eligibility(before, after)

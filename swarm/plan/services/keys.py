@@ -61,7 +61,7 @@ def list_slot_tasks(view: StoreView, service_id: ServiceId, slot_id: SlotId) -> 
     # A replicated job has a real slot 0, although `get_slot_id` names it by the task's node.
     if not node_id or (service is not None and isinstance(service.spec.mode, ReplicatedJob)):
         return slots.get(Slot(0), ())
-    tasks = [task for task in view.tasks_of_node(node_id) if task.service_id == service_id]
+    tasks = [task for task in view.tasks_of_node(node_id) if task.service_id == service_id and task.one_off is None]
     return sorted(tasks, key=lambda task: task.created_at)
 
 

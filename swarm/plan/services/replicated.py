@@ -50,7 +50,7 @@ class ReplicatedPlanner(Orchestrator):
         return isinstance(service.spec.mode, Replicated)
 
     def owns_task(self, task: Task) -> bool:
-        return task.slot >= 1 and task.job_iteration is None
+        return task.slot >= 1 and task.job_iteration is None and task.one_off is None
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
         """Plan one slot. During an update, the slot is instead planned together with the service's other slots."""

@@ -85,7 +85,7 @@ def admit_task(
         )
         volume = reconcile_volume(view, volume, now, ids)
         reports += build_volume_transaction(stored, volume)
-        reason = _find_wait_reason(view, volume, node, is_owned=source in owned)
+        reason = _find_wait_reason(view, volume, node, is_owned=source in owned, is_replica=task.one_off is None)
         if not reason and source in owned and node.id not in volume.nodes:
             volume = _add_primary(view, volume, node, ids, is_starting=is_starting)
         claims += build_volume_transaction(stored, volume)
@@ -96,7 +96,7 @@ def admit_task(
     return VolumeAdmission(tuple(claims), promotions=tuple(promotions))
 
 
-def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: bool) -> str:
+def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: bool, is_replica: bool) -> str:
     if transition := describe_move_or_failover(view, volume):
         return transition
     if not volume.homes or (not is_owned and is_unmanaged_volume(volume)):
@@ -107,7 +107,7 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
         return "; ".join(filter(None, (problem.text, problem.remedy)))
     if primary is not None:
         return _check_promotion(view, volume, primary)
-    if not is_owned or not may_add_primary(view, volume):
+    if not (is_owned and is_replica and may_add_primary(view, volume)):
         return f"volume {volume.name} is on {format_list([primary.hostname for primary in usable])}"
     if volume.move is not None:  # a move has one source, and replaces what its target has
         return (

@@ -5,6 +5,7 @@ create. Pure.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 from swarm.model.ids import Slot
 from swarm.model.objects import Task
@@ -47,7 +48,7 @@ def _find_tasks_mounting_volume(view: StoreView, name: str, predicate: Callable[
             if slots is None
             else [task for slot in sorted(slots) for task in by_slot.get(slot, ())]
         )
-        for task in tasks:
+        for task in chain(tasks, view.one_off_tasks_of(id)):
             spec = view.spec_of(task) if predicate(task) else None
             if spec is not None and name in expand_volume_names(spec, id, task.slot):
                 consumers.append(task)

@@ -79,7 +79,7 @@ def _find_untracked_state_on_node(view: StoreView, node_id: NodeId) -> Iterator[
     Only each slot's last task on the node is considered. Slots and services that were removed are skipped.
     """
     tasks = sorted(view.tasks_of_node(node_id), key=lambda task: task.created_at)
-    last = {(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task)}
+    last = {(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task) and not task.one_off}
     for task in sorted(last.values(), key=lambda task: format_task_name(view, task)):
         if task.desired is not TaskState.REMOVE:
             yield from ((task, state) for state in list_untracked_state(view, task))

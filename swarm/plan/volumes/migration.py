@@ -178,7 +178,7 @@ def _compute_deadline(view: StoreView, move: VolumeMove, writers: Iterable[Task]
 
 def _is_running_job(view: StoreView, task: Task) -> bool:
     spec, node = view.spec_of(task), view.node(task.node_id)
-    is_job = spec is not None and isinstance(spec.mode, ReplicatedJob)
+    is_job = task.one_off is not None or (spec is not None and isinstance(spec.mode, ReplicatedJob))
     has_started = task.is_live and task.status.state >= TaskState.STARTING
     return is_job and has_started and node is not None and not node.spec.stops_stuck
 

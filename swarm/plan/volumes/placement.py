@@ -252,13 +252,11 @@ def _find_owner_tasks(view: StoreView, volume: LocalVolume) -> list[Task]:
     by age.
     """
     if volume.is_slot_scoped:
-        tasks: Iterable[Task] = view.slots_of_service(volume.service_id).get(volume.slot, ())
-    elif "{{" in volume.source:
-        tasks = view.tasks_of_service(volume.service_id)
+        one_offs = [task for task in view.one_off_tasks_of(volume.service_id) if task.slot == volume.slot]
+        tasks: Iterable[Task] = (*view.slots_of_service(volume.service_id).get(volume.slot, ()), *one_offs)
     else:
-        tasks = (
-            task for id in view.volumes.list_consumer_services(volume.source) for task in view.tasks_of_service(id)
-        )
+        ids = [volume.service_id] if "{{" in volume.source else view.volumes.list_consumer_services(volume.source)
+        tasks = (task for id in ids for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id)))
     consumers = view.volumes.get_consumers(volume.source)
     revisions = {
         (revision.service_id, revision.number)

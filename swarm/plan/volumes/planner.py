@@ -57,7 +57,7 @@ class VolumesPlanner:
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[VolumesMemory, Iterable[str]]:
         """Return the initial state and keys: all volumes, and the tasks of all services that have local volumes."""
         services = view.volumes.list_consumer_services(*view.volumes.get_sources())
-        tasks = [task.id for id in services for task in view.tasks_of_service(id)]
+        tasks = [task.id for id in services for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id))]
         return VolumesMemory(frozenset(quarantined_ids)), [
             *tasks,
             *(VOLUME_KEY_PREFIX + volume.name for volume in view.volumes.all()),

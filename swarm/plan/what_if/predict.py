@@ -252,15 +252,16 @@ def _iter_active_tasks(store: Store, id: NodeId) -> Iterator[Task]:
 
 
 def _is_job_task_finishing(store: Store, task: Task, scenario: WhatIfScenario) -> bool:
-    """Return whether the task belongs to a job, and a drain has left it running."""
+    """Return whether the task belongs to a job or is a one-off task, and a drain has left it running."""
     after = store.task(task.id)
-    return task.job_iteration is not None and task.node_id not in scenario.lost and after is not None and after.is_live
+    may_finish = task.job_iteration is not None or task.one_off is not None
+    return may_finish and task.node_id not in scenario.lost and after is not None and after.is_live
 
 
 def _find_replacements(store: Store, task: Task) -> list[Task]:
-    """Return the other live tasks in the task's slot. A task of a global service has none."""
+    """Return the other live tasks in the task's slot. A one-off task or a task of a global service has none."""
     service = store.service(task.service_id)
-    if service is None or not (task.slot or service.spec.format_task_suffix(task.slot, "")):
+    if service is None or task.one_off or not (task.slot or service.spec.format_task_suffix(task.slot, "")):
         return []
     slots = store.slots_of_service(task.service_id)
     return [other for other in slots.get(task.slot, ()) if other.is_live and other.id != task.id]

@@ -110,7 +110,7 @@ class ProcessSession:
     def resize(self, rows: int, columns: int) -> None:
         """Set the terminal size, which also signals the program."""
         if self._terminal >= 0:
-            _set_terminal_size(self._terminal, rows, columns)
+            set_terminal_size(self._terminal, rows, columns)
 
     async def aclose(self) -> None:
         """Terminate the program if it is still running, and close all descriptors."""
@@ -155,7 +155,7 @@ def open_session(
     try:
         if size is not None:
             parent_fds[0], terminal = os.openpty()
-            _set_terminal_size(terminal, *size)
+            set_terminal_size(terminal, *size)
             os.fchown(terminal, owner, -1)
             name = os.ttyname(terminal)
         else:
@@ -205,6 +205,7 @@ def _signal_processes(members: Iterable[ProcessId], signal_number: int) -> None:
         signal_process(process, signal_number)
 
 
-def _set_terminal_size(terminal: int, rows: int, columns: int) -> None:
+def set_terminal_size(terminal: int, rows: int, columns: int) -> None:
+    """Set the size of a pseudo-terminal, given a descriptor of either end. An unknown size (0) is ignored."""
     if rows > 0 and columns > 0:
         fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0))

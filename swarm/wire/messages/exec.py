@@ -13,6 +13,7 @@ from attrs import field, frozen
 
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.model.ids import NodeId, TaskId
+from swarm.model.one_off import OneOffSpec
 from swarm.model.union_tags import union_tag
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, USERS, At, Lane, wire_message
@@ -51,7 +52,7 @@ class PortConnection:
     """Whether to check only that the port could be forwarded, without connecting to it."""
 
 
-ExecOperation: TypeAlias = ExecSpec | FileCopySpec | FindFile | EngineConnection | PortConnection
+ExecOperation: TypeAlias = ExecSpec | OneOffSpec | FileCopySpec | FindFile | EngineConnection | PortConnection
 
 
 @frozen
@@ -80,6 +81,8 @@ class ExecOutput:
     found: FileStat | None = None
     is_direct: bool = False
     """Whether the process's terminal was passed directly to the client, over the socket that the client named in `inbox`."""
+    notice: str = ""
+    """A message about a one-off task, such as why it has not started yet. Such an item does not signal the start."""
 
 
 @wire_message("exec.input", to="exec", at=At.NODE, roles=NODES, lane=Lane.BULK)
@@ -94,6 +97,8 @@ class ReadExecInput(Subscribe[ExecInput]):
 @frozen
 class RunExec(Subscribe[ExecOutput]):
     """Run an exec process in a task, identified by service, slot or task ID.
+
+    With a `OneOffSpec`, `who` is a service, and the command runs in a new one-off task of that service.
 
     Fails with NOT_FOUND if nothing matches, and with PRECONDITION if no matching task is running.
     """

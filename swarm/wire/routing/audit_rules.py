@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention
+from swarm.model.one_off import OneOffSpec
 from swarm.plan.exec import format_command
 from swarm.wire.messages.exec import FindFile, PortConnection
 
@@ -88,6 +89,10 @@ def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
         case ExecSpec(command=command, user=user, privileged=is_privileged):
             options = "privileged: " * is_privileged + (f"as {user}: " if user else "")
             return describe_access(f"{kind}.exec", name, detail=options + format_command(command[:COMMAND_ARGS_MAX]))
+        case OneOffSpec(command=command, entrypoint=entrypoint, user=user):
+            text = format_command((*filter(None, entrypoint[:COMMAND_ARGS_MAX]), *command[:COMMAND_ARGS_MAX]))
+            options = f"as {user}: " if user else ""
+            return describe_access("service.one-off", name, detail=options + (text or "the service's command"))
         case FileCopySpec(path=path, is_written=is_written):
             return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)
         case PortConnection(port=port, is_check=is_check):  # each command begins with a check, which is always recorded
@@ -165,6 +170,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "networks.remove": lambda m: _describe_store_change("network.remove", *m.names),
     "node.leave": lambda m: _describe_host_change("node.leave", detail="forced" * m.force),
     "node.stop": lambda m: _describe_host_change("node.stop"),
+    "one-off.remove": lambda m: _describe_store_change("task.remove", m.who),
     "people.login": lambda m: _describe_store_change(LOGIN_ACTION),
     "people.remove": lambda m: _describe_store_change("user.remove", *m.names),
     # Even a viewer can renew at will, so renewals must not use the space reserved for exec and file copy records.
@@ -224,6 +230,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside
+    one-off.create one-off.lease
 """.split())  # noqa: SIM905  # fmt: skip
 """The tags of messages between daemons. Such a message is audited only if it is denied because of the sender's role."""
 

@@ -10,14 +10,16 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
 from swarm.actors.agent.tasks.leftovers import StrayReaper
 from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
+from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.volume_gate import StartGate
+from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import (
     Controller,
     Executor,
@@ -29,6 +31,7 @@ from swarm.executors.base import (
     Workload,
 )
 from swarm.executors.guarded import force_stop_task
+from swarm.executors.leased import LeasedController
 from swarm.model.ids import Instant
 from swarm.model.objects import TaskStatus
 from swarm.model.published_ports import list_ingress_ports
@@ -49,6 +52,7 @@ from swarm.runtime import Ref, Scope
 log = logging.getLogger("swarm.task")
 
 MAY_STILL_RUN_MESSAGE = "the task may still be running on this node"
+CLIENT_GONE_MESSAGE = "the client of this one-off task has disconnected"
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
 """The result of a task operation. None means that the operation succeeded with nothing to report."""
@@ -79,8 +83,9 @@ class SupervisorDependencies:
 class TaskOperations:
     """The operations on one task. The supervisor runs one operation at a time, and may cancel it."""
 
-    def __init__(self, workload: Workload, ports: SupervisorDependencies) -> None:
+    def __init__(self, workload: Workload, ports: SupervisorDependencies, session: OneOffSession | None = None) -> None:
         self._workload = workload
+        self._session = session
         self._ports = ports
         self.executor = ports.executors.get(workload.spec.task.runtime_kind)
         """The task's executor, or None if this node has none for its runtime kind."""
@@ -165,6 +170,8 @@ class TaskOperations:
         This method runs again before the task starts, because a power failure may have removed these resources since
         the task was prepared.
         """
+        if self._session is not None:
+            await self._wait_for_client(self._session)
         if self._workload.files_dir:
             await self._ports.files.write_files(self._workload)
         workload = self._workload
@@ -178,6 +185,23 @@ class TaskOperations:
             controller = self._controller = self._make_controller(workload)
             self._controller_workload = workload
         return controller
+
+    async def _wait_for_client(self, session: OneOffSession) -> None:
+        """Wait for the client of a one-off task, and add its command to the workload."""
+        await session.wait_until(lambda: session.spec)
+        if session.is_closed:
+            raise ExecutorError(CLIENT_GONE_MESSAGE)
+        self._workload = evolve(self._workload, one_off=session.spec)
+
+    async def _attach_client(self, controller: Controller, session: OneOffSession) -> None:
+        """Connect the client of a one-off task to the task's streams, unless an earlier attempt to start has done so."""
+        inner = controller.inner if isinstance(controller, LeasedController) else controller
+        if not isinstance(inner, SupportsAttach):
+            raise ExecutorError(f"the {self._workload.spec.task.runtime_kind} executor does not support one-off tasks")
+        streams = session.streams = session.streams or await inner.attach()
+        if session.is_closed:  # the client's job has ended, and may not have seen the streams
+            await streams.aclose()
+            raise ExecutorError(CLIENT_GONE_MESSAGE)
 
     async def _check_start_gate(self, *, is_starting: bool) -> None:
         if self._ports.start_gate is not None:
@@ -196,6 +220,8 @@ class TaskOperations:
             case TaskOperation.START:
                 controller = await self._provide_resources(controller, last_error)
                 await self._check_start_gate(is_starting=True)
+                if self._session is not None:
+                    await self._attach_client(controller, self._session)
                 return await controller.start()
             case TaskOperation.WAIT:
                 return await controller.wait()

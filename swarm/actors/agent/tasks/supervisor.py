@@ -18,6 +18,7 @@ import trio
 from attrs import define, evolve, frozen
 
 from swarm.actors.agent.reporter import StatusChanged
+from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.operations import (
     MAY_STILL_RUN_MESSAGE,
     OperationOutcome,
@@ -138,9 +139,10 @@ class TaskActor(Actor):
         is_being_removed: bool = False,
         has_dependencies: bool = False,
         prefetch: PrefetchRequest | None = None,
+        session: OneOffSession | None = None,
     ) -> None:
         """Initialize the supervisor. `has_dependencies` is true if the task depends on other services, which must be up
-        before the managers let the task start.
+        before the managers let the task start. `session` is given for a one-off task.
         """
         self.workload = workload
         self.status = status
@@ -148,7 +150,8 @@ class TaskActor(Actor):
         self._reported = status
         """The last task status that this supervisor knows the reporter has received."""
         self._ports = ports
-        self._operations = TaskOperations(workload, ports)
+        self._session = session
+        self._operations = TaskOperations(workload, ports, session)
         self._crashes = crashes
         self._is_being_removed = is_being_removed
         self._is_held = has_dependencies
@@ -174,6 +177,10 @@ class TaskActor(Actor):
 
     async def _initialize(self) -> None:
         """Create the controller and take the first step."""
+        if self._session is not None and self._session.is_closed:
+            self.desired = max(self.desired, TaskState.SHUTDOWN)
+        elif self._session is not None:
+            self.job(self._watch_client, self._session, name="client")
         if self._crashes >= SUPERVISOR_CRASHES_MAX:
             self._fatal_error = (
                 f"the task's executor failed {self._crashes} times with an internal error; see this node's log"
@@ -233,6 +240,11 @@ class TaskActor(Actor):
             self._is_being_removed = True
             await self._advance_task()
 
+    async def _stop_abandoned_task(self) -> None:
+        """Stop a one-off task whose client is gone, without waiting for the managers."""
+        self.desired = max(self.desired, TaskState.SHUTDOWN)
+        await self._advance_task()
+
     async def _finish_operation(self, operation: _ActiveOperation, outcome: OperationOutcome) -> None:
         if self._run is not operation:
             return  # This operation was canceled, and the outcome of the newer one applies.
@@ -272,6 +284,8 @@ class TaskActor(Actor):
         """Send the task's status to the reporter if it has changed during this turn."""
         if self.status is not self._reported:
             self._reported = self.status
+            if self._session is not None:
+                self._session.record_status(self.status)
             is_awaited = self._is_held and self.status.state is TaskState.READY
             await self._ports.reporter.tell(StatusChanged(self.id, self.status, is_awaited))
 
@@ -331,6 +345,8 @@ class TaskActor(Actor):
         """Return the number of seconds to wait before sending the stop signal. Zero also means that the task is stopped
         without waiting for other nodes to stop routing to it.
         """
+        if self._session is not None:  # a one-off task gets no traffic
+            return 0.0
         with suppress(ValueError):  # Only older managers accept an invalid value for this label.
             if (chosen_s := parse_stop_delay_s(self.workload.spec.labels)) is not None:
                 return chosen_s
@@ -342,6 +358,10 @@ class TaskActor(Actor):
             run.cancel.cancel()
 
     # --- jobs ------------------------------------------------------------------------------------------------------
+    async def _watch_client(self, session: OneOffSession) -> None:
+        await session.wait_for_client_loss()
+        await self.call_in_turn(self._stop_abandoned_task)
+
     async def _run_operation(self, operation: _ActiveOperation, delay_s: float) -> None:
         if operation.is_farewell:
             await self._operations.wait_until_unrouted(self.status)

@@ -12,6 +12,7 @@ from attrs import define, evolve, field
 
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
 from swarm.actors.agent.tasks.csi_mounts import VolumeUse
+from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.operations import SupervisorDependencies
 from swarm.actors.agent.tasks.supervisor import (
     SUPERVISOR_CRASHES_MAX,
@@ -23,6 +24,7 @@ from swarm.actors.agent.tasks.supervisor import (
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus
+from swarm.model.one_off import build_one_off_spec
 from swarm.model.specs import ContainerSpec, ProcessSpec
 from swarm.model.states import TaskState
 from swarm.model.volumes.csi import make_volume_owner
@@ -56,6 +58,9 @@ class KnownTask:
 
     If so, any resources that the executor holds for the task come from an earlier run that left no record.
     """
+
+    session: OneOffSession | None = None
+    """The session of a one-off task. It is None for other tasks, and until the task is supervised."""
 
     @property
     def recorded_status(self) -> TaskStatus:
@@ -212,10 +217,15 @@ class AgentTasks:
         assert self.ports is not None, "the task scope must be open before a task is supervised"
         known_task, ports = self.known[id], self.ports
         workload = self.workload_of(known_task.stored)
+        if known_task.stored.task.one_off is not None and known_task.session is None:
+            # A task that is past ASSIGNED is left from before a restart or a restore, so its client is gone.
+            known_task.session = OneOffSession(is_closed=known_task.status.state > TaskState.ASSIGNED)
 
         def make_supervisor() -> TaskActor:
             task = known_task.stored.task
             known_task.crashes += known_task.actor is not None
+            if known_task.crashes and known_task.session is not None:
+                known_task.session.close()
             known_task.actor = TaskActor(
                 workload,
                 known_task.status,
@@ -225,6 +235,7 @@ class AgentTasks:
                 is_being_removed=known_task.is_being_removed,
                 has_dependencies=bool(task.waits_for),
                 prefetch=task.prefetch,
+                session=known_task.session,
             )
             return known_task.actor
 
@@ -240,6 +251,8 @@ class AgentTasks:
         if task is None:
             return
         task.is_assigned = False
+        if task.session is not None:
+            task.session.close()
         if task.ref is not None and not task.is_being_removed:
             task.is_being_removed = True
             await task.ref.tell(RemoveTask())
@@ -270,6 +283,8 @@ class AgentTasks:
         """Combine a task with its spec. A known task keeps its local status, and its desired state never moves backward."""
         existing = self.known.get(task.id)
         spec = self._specs.get(task)
+        if spec is not None and task.one_off is not None:
+            spec = build_one_off_spec(spec)
         if spec is None and existing is not None:
             spec = existing.stored.spec
         if spec is None:
@@ -293,6 +308,8 @@ class AgentTasks:
             await self.ports.reporter.tell(StatusChanged(stored.task.id, existing.status))
         before = existing.stored.task
         existing.stored, existing.is_assigned = evolve(stored, status=existing.stored.status), True
+        if existing.session is not None and not stored.task.is_live and stored.task.reason is not None:
+            existing.session.stop_reason = stored.task.reason.text
         if existing.ref is not None and stored.task.desired is not before.desired:
             await existing.ref.tell(SetDesiredState(stored.task.desired))
         if existing.ref is not None and stored.task.prefetch is not None and stored.task.prefetch != before.prefetch:

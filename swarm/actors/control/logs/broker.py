@@ -85,7 +85,7 @@ class _LogTarget:
         """Return all tasks that the subscription currently covers, yielding to the event loop along the way."""
         if self.task_id is not None:
             task = view.task(self.task_id)
-            return () if task is None else (task,)
+            return () if task is None or task.one_off is not None else (task,)
         return [
             task
             for id in [*self._iter_service_ids(view)]
@@ -97,6 +97,8 @@ class _LogTarget:
         if task.id in self.asked or not task.node_id or task.status.state < TaskState.STARTING:
             return False
         if self.only and task.id not in self.only:
+            return False
+        if task.one_off is not None:  # its output goes only to its client
             return False
         if self.stack:
             service = view.service(task.service_id)

@@ -296,9 +296,12 @@ def _build_manager_info(view: StoreView) -> dict[str, Any]:
 
 
 def _list_candidate_tasks(index: ObjectIndex, filters: Filters) -> Iterable[Task]:
-    """Return the tasks of the services named in the `service` filter, or all tasks if there is no such filter."""
+    """Return the tasks of the services named in the `service` filter, or all tasks if there is no such filter.
+
+    One-off tasks are omitted, because proxies such as Traefik send traffic to every task that this list contains.
+    """
     if "service" not in filters:
-        return index.view.tasks()
+        return [task for task in index.view.tasks() if task.one_off is None]
     ids = dict.fromkeys(index.find_service(name_or_id).id for name_or_id in filters.values["service"])
     return [task for id in ids for task in index.view.tasks_of_service(id)]
 

@@ -72,7 +72,9 @@ def _find_waiting_owners(view: StoreView, group: str) -> dict[VolumeOwner, NodeI
         for revision in view.volumes.of_drivers.get_consumers(VOLUME_GROUP_PREFIX + group)
     }
     for service_id in sorted({service_id for service_id, _ in specs}):
-        for task in view.tasks_of_service(service_id):
+        # A one-off task in slot 0 may be waiting for a node, which is part of a global service's owner.
+        one_offs = [task for task in view.one_off_tasks_of(service_id) if task.slot or task.node_id]
+        for task in (*view.tasks_of_service(service_id), *one_offs):
             spec = specs.get((service_id, task.revision))
             if spec is not None and task.is_live and task.status.state <= TaskState.RUNNING:
                 owner = make_volume_owner(spec, task.slot, task.node_id)

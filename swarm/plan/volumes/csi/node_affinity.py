@@ -102,9 +102,13 @@ def _compute_affinity(
         return _exclude_all_nodes(f"volume {name} is {state}", remedy)
     used = find_csi_consumers(view, name)
     # The orchestrator waits for a stopping task of the same service, but not for one of another service, as after a
-    # redeploy.
+    # redeploy. It does not know about one-off tasks either.
     unfinished = [other for tasks in used.values() for other in tasks if other.id != task.id]
-    others = [other for other in unfinished if other.is_live or other.service_id != task.service_id]
+    others = [
+        other
+        for other in unfinished
+        if other.is_live or other.service_id != task.service_id or other.one_off or task.one_off
+    ]
     new = claimed_nodes.get(make_claim_key(name), ())
     if text := _find_sharing_violation(view, volume, is_writable, others, len(new)):
         return _exclude_all_nodes(

@@ -12,6 +12,7 @@ it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 
 from attrs import evolve, field, frozen
 
@@ -89,7 +90,7 @@ def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
         tasks = (
             view.tasks_of_service(service_id) if service_id in by_name else _find_owner_tasks(view, volume, service_id)
         )
-        for task in tasks:
+        for task in chain(tasks, view.one_off_tasks_of(service_id)):
             spec = specs.get((service_id, task.revision))
             is_there = task.node_id and task.is_on_node
             if is_there and spec is not None and is_mounted_by(volume, spec, task):
@@ -105,7 +106,7 @@ def _find_owner_tasks(view: StoreView, volume: CsiVolume, service_id: ServiceId)
     for slot in dict.fromkeys([owner.slot for owner in volume.owners if not owner.node_id]):
         yield from slots.get(slot, ())
     for node_id in dict.fromkeys([owner.node_id for owner in volume.owners if owner.node_id]):
-        yield from (task for task in view.tasks_of_node(node_id) if task.service_id == service_id)
+        yield from (task for task in view.tasks_of_node(node_id) if task.service_id == service_id and not task.one_off)
 
 
 def is_mounted_by(volume: CsiVolume, spec: ServiceSpec, task: Task) -> bool:

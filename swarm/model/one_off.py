@@ -1,0 +1,99 @@
+"""Defines one-off tasks, which `swarm run` starts with a service's spec and another command.
+
+A one-off task refers to a revision of its service like any other task, but it is not a replica. The store keeps it out
+of the service's slots, so the planners that count or replace replicas never see it. The command and its environment
+(`OneOffSpec`) are not stored. They travel from the client to the task's node, so the task cannot start without its
+client, and a password in `--env` never reaches the Raft log.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve, field, frozen
+
+from swarm.model.ids import NodeId
+from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec
+from swarm.model.union_tags import union_tag
+
+ONE_OFF_NAME_SUFFIX = "run"
+"""The text that replaces the slot number in a one-off task's name, as in `web.run`."""
+ONE_OFF_STOP_GRACE_S_MAX = 60.0
+"""The longest grace period of a one-off task, in seconds. It limits how long the task can outlive its client."""
+ONE_OFF_CONTAINER_LABELS = {"traefik.enable": "false"}
+"""The labels that replace the service's container labels, by which proxies and monitors discover containers."""
+_NO_HEALTH_CHECK = HealthCheck(("NONE",))
+_NO_LOG_DRIVER = LogDriver("none")
+_DEFAULT_TERM_ENTRY = "TERM=xterm"
+
+
+@frozen(weakref_slot=False)
+class OneOff:
+    """The stored record that marks a task as a one-off task."""
+
+    by: NodeId
+    """The user who started the task, or the node on which an operator started it."""
+    text: str = ""
+    """The command, shortened and with credentials masked. Empty if the task runs the service's own command."""
+    renewals: int = 0
+    """The number of times that the client's manager has renewed the task's lease. See `plan/one_off/planner.py`."""
+
+
+@union_tag("OneOff")
+@frozen
+class OneOffSpec:
+    """The command of a one-off task, and its other overrides. Empty fields default to the service's settings."""
+
+    command: tuple[str, ...] = ()
+    has_terminal: bool = False
+    has_input: bool = False
+    user: str = ""
+    dir: str = ""
+    env: tuple[str, ...] = field(default=(), repr=False)
+    """Additional environment variables, as `NAME=value`."""
+    entrypoint: tuple[str, ...] = ()
+    """The replacement for the entrypoint. `NO_ENTRYPOINT` removes it."""
+    rows: int = 0
+    columns: int = 0
+    """The initial width of the terminal (`rows` is the height), or 0 if unknown."""
+    slot: str = ""
+    """The slot whose volumes and placeholders the task gets, or a node's name for a global service."""
+
+
+def build_one_off_spec(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec of a service's one-off tasks: no published ports, health check, dependencies or replica limit."""
+    runtime = spec.task.runtime
+    if isinstance(runtime, ContainerSpec | ProcessSpec):
+        grace_s = runtime.stop_grace_s and min(runtime.stop_grace_s, ONE_OFF_STOP_GRACE_S_MAX)
+        health = _NO_HEALTH_CHECK if isinstance(runtime, ContainerSpec) else None
+        runtime = evolve(runtime, health=health, stop_grace_s=grace_s)
+    task = evolve(spec.task, runtime=runtime, placement=evolve(spec.task.placement, max_replicas=0))
+    mode = Replicated(1) if isinstance(spec.mode, Replicated) else spec.mode
+    return evolve(spec, task=task, mode=mode, ports=(), after=(), schedule=None, autoscale=None)
+
+
+def apply_overrides(spec: ServiceSpec, overrides: OneOffSpec) -> ServiceSpec:
+    """Return the spec with the client's command, environment, user and directory, as `docker compose run` applies them.
+
+    The placeholders in `spec` must already be expanded, so that braces in the client's text stay as they are.
+    """
+    runtime = spec.task.runtime
+    if not isinstance(runtime, ContainerSpec | ProcessSpec):
+        return spec
+    user, directory, env = overrides.user or runtime.user, overrides.dir or runtime.dir, (*runtime.env, *overrides.env)
+    if isinstance(runtime, ProcessSpec):
+        command = (*filter(None, overrides.entrypoint[:1]), *overrides.entrypoint[1:], *overrides.command)
+        env = (_DEFAULT_TERM_ENTRY, *env) if overrides.has_terminal else env
+        process = evolve(runtime, command=command or runtime.command, env=env, user=user, dir=directory)
+        return evolve(spec, task=evolve(spec.task, runtime=process))
+    container = evolve(
+        runtime,
+        command=overrides.entrypoint or runtime.command,
+        args=overrides.command if overrides.command or overrides.entrypoint else runtime.args,
+        env=env,
+        user=user,
+        dir=directory,
+        tty=overrides.has_terminal,
+        open_stdin=overrides.has_input,
+        labels=ONE_OFF_CONTAINER_LABELS,
+    )
+    # The output may be a database dump, which must neither fill the node's disk nor reach a log collector.
+    return evolve(spec, task=evolve(spec.task, runtime=container, log_driver=_NO_LOG_DRIVER))

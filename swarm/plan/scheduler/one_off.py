@@ -1,0 +1,126 @@
+"""Places one-off tasks. Pure.
+
+A one-off task passes the same filters as its service's replicas, with three differences:
+
+1. It goes where its slot's data is, and never creates a second, empty instance of a volume.
+2. Its node must run a version that knows one-off tasks. An older node would start a replica instead.
+3. With `--at-most-one`, it waits until no other task of the service is on a node (see `plan/one_off/exclusion.py`).
+
+There are few one-off tasks and a user is waiting for each, so a blocked task is simply retried on a timer.
+"""
+
+from __future__ import annotations
+
+from functools import reduce
+
+from attrs import evolve
+
+from swarm.model.ids import Instant
+from swarm.model.objects import Service, Task
+from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.specs import Global, GlobalJob, ServiceSpec
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.model.versions import ONE_OFF_TASKS_VERSION
+from swarm.plan.one_off.exclusion import describe_one_off_wait
+from swarm.plan.scheduler import report
+from swarm.plan.scheduler.by_volume import (
+    VolumeClaims,
+    describe_affinity_failure,
+    intersect_affinities,
+    record_volume_claims,
+)
+from swarm.plan.scheduler.filters import format_no_node_error
+from swarm.plan.scheduler.groups import prepare_placer
+from swarm.plan.scheduler.pools import GroupNodeCounts
+from swarm.plan.scheduler.sidecars import compute_sidecar_affinity
+from swarm.plan.scheduler.turn import SchedulerRun
+from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity
+from swarm.plan.volumes.local_state import LocalStateKind, list_local_state
+from swarm.plan.volumes.placement import (
+    VolumeAffinity,
+    compute_volume_affinity,
+    find_usable_primaries,
+    has_task_ever_run,
+    list_slot_volumes,
+)
+
+RETRY_INTERVAL_S = 1.0
+"""Seconds between attempts to place a one-off task that fits on no node."""
+_UNTRACKED_KINDS = (LocalStateKind.BIND_MOUNT, LocalStateKind.EXTERNAL_VOLUME)
+
+
+def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> None:
+    """Assign a one-off task to a node, or record why it must wait and schedule another attempt."""
+    view, memory = scheduler_run.view, scheduler_run.memory
+    service, spec = view.service(task.service_id), view.spec_of(task)
+    memory.polled.discard(task.id)
+    if service is None or spec is None:
+        return
+    demand = memory.get_demand(spec, view)
+    demand = evolve(demand, need=evolve(demand.need, version=max(demand.need.version, ONE_OFF_TASKS_VERSION)))
+    affinity = _compute_affinity(view, service, spec, task, scheduler_run.claims)
+    placer = prepare_placer(scheduler_run, demand, affinity, GroupNodeCounts(service.id))
+    if placer is None:  # the work budget ran out
+        memory.preassigned[task.id] = None
+        return
+    if choices := placer.claim_nodes(1):
+        capacity, replicas, active, claimed = choices[0]
+        reason = report.PlacementReasons(placer.pool).get_reason(capacity, replicas, active)
+        scheduler_run.assign(task, capacity.node.id, scheduler_run.assigned, claimed, reason)
+        record_volume_claims(view, scheduler_run.claims, service, spec, task, capacity.node.id)
+    else:
+        error = (
+            format_no_node_error(report.summarize_blocked_nodes(placer))
+            if affinity is None
+            else describe_affinity_failure(view, affinity, placer.demand, memory.fleet, service)
+        )
+        scheduler_run.explain(task, error, TaskReason(ReasonCode.NO_NODE, error))
+        memory.polled.add(task.id)
+        scheduler_run.wake[task.id] = Instant(scheduler_run.now + RETRY_INTERVAL_S)
+    placer.close()
+
+
+def _compute_affinity(
+    view: StoreView, service: Service, spec: ServiceSpec, task: Task, claims: VolumeClaims
+) -> VolumeAffinity | None:
+    """Return the nodes on which the one-off task may run, or None if any node will do."""
+    if text := describe_one_off_wait(view, task):
+        return VolumeAffinity(frozenset(), text)
+    affinities = [
+        _compute_data_affinity(view, service, spec, task, claims),
+        compute_csi_affinity(view, spec, task, claims),
+    ]
+    if task.node_id:
+        text = f"the task must run on {format_node_name(view, task.node_id)}"
+        affinities.append(VolumeAffinity(frozenset({task.node_id}), text))
+    else:
+        affinities.append(compute_sidecar_affinity(view, spec, task.slot))
+    affinity = reduce(intersect_affinities, affinities)
+    return affinity and evolve(affinity, allows_drained=False)
+
+
+def _compute_data_affinity(
+    view: StoreView, service: Service, spec: ServiceSpec, task: Task, claims: VolumeClaims
+) -> VolumeAffinity | None:
+    """Return the nodes that have the data of the task's slot: its local volumes, and the directories that it binds."""
+    if isinstance(spec.mode, Global | GlobalJob):
+        return None
+    # The one-off spec has one replica, so no node qualifies only because the service may add a volume instance there.
+    affinity = compute_volume_affinity(view, evolve(service, spec=spec), spec, task.slot, claims)
+    for mount in list_slot_volumes(spec, service.id, task.slot):
+        volume = view.volumes.get_by_name(mount.name)
+        if affinity is not None and volume is not None and len(affinity.nodes) > 1 and volume.homes:
+            # A replica may be about to create an empty instance on one of these nodes.
+            primaries = {primary.node_id for primary in find_usable_primaries(view, volume)}
+            affinity = evolve(affinity, nodes=affinity.nodes & primaries)
+    writers = [other for other in view.slots_of_service(service.id).get(task.slot, ()) if has_task_ever_run(other)]
+    if not writers or view.node(node_id := writers[-1].node_id) is None:
+        return affinity
+    if affinity is not None:  # of several instances of a volume, take the one that the slot has used
+        return evolve(affinity, nodes=frozenset({node_id})) if node_id in affinity.nodes else affinity
+    # The cluster does not track where this data is, but the slot's last task has found it on its node.
+    states = [state for state in list_local_state(spec) if state.kind in _UNTRACKED_KINDS]
+    if not states:
+        return None
+    return VolumeAffinity(frozenset({node_id}), f"{states[0]} is on {format_node_name(view, node_id)}")
