@@ -1,4 +1,4 @@
-"""Tests `swarm exec` and `swarm cp` from one real daemon into the process and container tasks of another."""
+"""Tests `swarm exec`, `swarm run` and `swarm cp` from one real daemon into the process and container tasks of another."""
 
 from __future__ import annotations
 
@@ -67,10 +67,10 @@ def check_program(cluster: LocalCluster, name: str) -> None:
     assert (code, len(output)) == (0, 30_000_000)
 
 
-def check_terminal(cluster: LocalCluster, name: str) -> None:
+def check_terminal(cluster: LocalCluster, name: str, verb: str = "exec") -> None:
     pid, terminal = pty.fork()
     if not pid:
-        words = command(cluster, "exec", "-it", name, "sh", "-c", "read a; echo got-$a; exit 3")
+        words = command(cluster, verb, "-it", name, "sh", "-c", "read a; echo got-$a; exit 3")
         os.execv(words[0], words)
     os.write(terminal, b"word\n")
     seen = b""
@@ -202,3 +202,18 @@ def test_cp_without_target_path_uses_the_process_working_directory(cluster: Loca
     assert run(cluster, "exec", "web.1", "cat", "note")[1] == b"text"
     refused = run(cluster, "cp", str(tmp_path / "note"), "web.1:no/note")
     assert refused == (1, b"", b"error: there is no directory no in web.1\n")
+
+
+def check_one_off_task(cluster: LocalCluster, name: str) -> None:
+    script = "cat; echo $MORE; echo no >&2; exit 9"
+    code, output, errors = run(cluster, "run", "-i", "-e", "MORE={{x}}", name, "sh", "-c", script, input=b"\0\xff")
+    assert (code, output, errors.splitlines()[-1]) == (9, b"\0\xff{{x}}\n", b"no")
+    check_terminal(cluster, name, "run")
+
+
+def test_one_off_process_task(cluster: LocalCluster) -> None:
+    check_one_off_task(cluster, "web")
+
+
+def test_one_off_container_task(cluster: LocalCluster, containers: str) -> None:
+    check_one_off_task(cluster, containers)

@@ -7,49 +7,26 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from attrs import define, field
 
 from swarm.executors.exec import ExecSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet
 from swarm.testing.world import World
-from swarm.wire.calls import IncomingCall
-from swarm.wire.codec import decode_message, encode_reply, get_declaration
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.exec import ExecInput, ExecOutput, ReadExecInput, RunExec
+from swarm.wire.messages.exec import ExecInput, ExecOutput, RunExec
+from tests.sim.exec_client import Keyboard, get_keyboard
 from tests.sim.scenario_helpers import assert_no_violations, boot_with_web_service, get_leader_name
 
-DECLARED = get_declaration(ReadExecInput(""))
 CAT = ExecSpec(("cat",), has_input=True)
-
-
-@define(eq=False)
-class Keyboard:
-    """A fake terminal that provides the input for each of an operator's exec sessions."""
-
-    sessions: dict[str, IncomingCall] = field(factory=dict)
-    ready: trio.Event = field(factory=trio.Event)
-
-    def handle(self, incoming: IncomingCall) -> None:
-        """Accept the daemon's request to read a session's input."""
-        self.sessions[decode_message(DECLARED, incoming.open.body).session] = incoming
-        self.ready.set()
-        self.ready = trio.Event()
-
-    async def type(self, session: str, item: ExecInput) -> None:
-        while session not in self.sessions:
-            await self.ready.wait()
-        await self.sessions[session].send(encode_reply(DECLARED, item))
 
 
 @asynccontextmanager
 async def run_cat(world: World, name: str, who: str) -> AsyncIterator[tuple[Keyboard, str, Inlet[ExecOutput]]]:
     """Run an exec process that echoes its input."""
-    if not isinstance(world.links.handler, Keyboard):
-        world.links.handler = Keyboard()
+    keyboard = get_keyboard(world)
     session = f"{name}-{who}-{trio.current_time()}"
     async with world.stream(name, RunExec(who, CAT, session), to="exec") as output:
-        yield world.links.handler, session, output
+        yield keyboard, session, output
 
 
 async def assert_exec_echoes(world: World, name: str, who: str) -> None:

@@ -34,7 +34,7 @@ WRITES: Final = frozenset("""
     files.create files.remove files.update images.offer images.prune images.prune_all images.remove images.renew_login
     images.create_login uploads.chunk uploads.complete uploads.open
     images.spread networks.create networks.remove node.leave node.stop node.unlock
-    people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
+    one-off.remove people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
     people.token.create people.token.revoke
     stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update

@@ -45,8 +45,8 @@ def inspect(context: Context, names: Sequence[str], now: float) -> None:
 def remove_one_off_tasks(context: Context, names: Sequence[str]) -> None:
     """Stop and remove one-off tasks, and print their IDs. Nothing is removed if one of the names is unknown."""
     ids = dict.fromkeys(context.ask(GetTask(name)).task.id for name in names)
-    removed = [context.ask(RemoveOneOffTask(id)) for id in ids]
-    context.show(removed, removed, lambda: output.print_lines(removed))
+    for id in ids:
+        output.print_lines([context.ask(RemoveOneOffTask(id))])
 
 
 def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:

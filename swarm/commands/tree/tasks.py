@@ -8,7 +8,7 @@ import typer
 
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context, pass_tasks_context
-from swarm.commands.tree.options import GROUP_SETTINGS, make_names_argument, now
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, build_context, make_names_argument, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -51,15 +51,11 @@ def task_inspect(
 
 
 @task.command("rm")
-@pass_context
-def task_rm(
-    context: Context,
-    names: Annotated[list[str], make_names_argument(completion.tasks)],
-) -> None:
+def task_rm(names: Annotated[list[str], make_names_argument(completion.tasks)], socket: Socket = None) -> None:
     """Stop and remove one-off tasks that swarm run started."""
     from swarm.commands.services import tasks
 
-    tasks.remove_one_off_tasks(context, names)
+    tasks.remove_one_off_tasks(build_context(socket), names)
 
 
 app = typer.Typer(help="", **GROUP_SETTINGS)

@@ -19,7 +19,12 @@ ERROR_CHARACTERS_MAX = 1_000
 
 
 def has_failed(task: Task) -> bool:
-    """Return True if the task failed, was rejected, or was stopped by its job's time limit."""
+    """Return True if the task failed, was rejected, or was stopped by its job's time limit.
+
+    A one-off task does not count. Its client has seen the failure, and its output is not logged.
+    """
+    if task.one_off is not None:
+        return False
     return task.status.state in (TaskState.FAILED, TaskState.REJECTED) or is_stopped_by_time_limit(task)
 
 

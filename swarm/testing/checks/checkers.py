@@ -40,6 +40,7 @@ from swarm.testing.checks.convergence import WaitExemption
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.jobs import JobRules
 from swarm.testing.checks.networks import find_attachment_problem
+from swarm.testing.checks.one_off import OneOffRules
 from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS  # released here
 from swarm.testing.checks.raft import RaftRules
 from swarm.testing.checks.senders import SenderRules
@@ -81,6 +82,7 @@ class Checkers:
     senders: SenderRules = field(factory=SenderRules)
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
+    one_offs: OneOffRules = field(init=False, factory=OneOffRules)
     files: FileRules = field(factory=FileRules)
     jobs: JobRules = field(factory=JobRules, kw_only=True)
     excuses: list[WaitExemption] = field(factory=list, kw_only=True)
@@ -300,6 +302,8 @@ class Checkers:
                 self.slots.record_abandoned_task(self.store, after)
         if after.status.state == TaskState.ASSIGNED and (before is None or before.status.state < TaskState.ASSIGNED):
             self._check_capacity(after)
+        if after.one_off is not None:  # it is in no slot; see `OneOffRules`
+            return
         # Job tasks are started with the desired state COMPLETE, all others with RUNNING.
         active_state = TaskState.RUNNING if after.job_iteration is None else TaskState.COMPLETE
         may_run = after.desired == active_state and (before is None or before.desired < active_state)
@@ -320,7 +324,7 @@ class Checkers:
 
     def check_task_start(self, machine: SimulatedMachine, task: SimulatedTask) -> None:
         """Check a task that is starting on a simulated host."""
-        for objection in self.slots.check_start(self.store, task):
+        for objection in (*self.slots.check_start(self.store, task), *self.one_offs.check_start(task)):
             self.fail(objection)
         id = task.workload.task_id
         objection = self.files.find_file_mismatch(id, task.files) or find_attachment_problem(self.store, machine, task)
@@ -402,6 +406,7 @@ class Checkers:
         self._proposed.clear()
         self.raft = RaftRules(terms_led=self.raft.terms_led)
         self.slots.reset_after_restore(self.store)
+        self.one_offs.reset_after_restore()
         self.files.reset_after_restore(self.store)
         self.jobs.reset_after_restore()
         self._touched = {self.store.version: list(self.store.dump())}

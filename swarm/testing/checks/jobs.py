@@ -37,7 +37,7 @@ class JobRules:
     def check_event(self, view: StoreView, event: Event) -> Iterator[str]:
         """Yield a violation if the change starts a run, or creates a job's task, that nobody asked for."""
         before, after = event.before, event.after
-        if isinstance(after, Task) and before is None and after.service_id in self._ended:
+        if isinstance(after, Task) and before is None and not after.one_off and after.service_id in self._ended:
             revision, iteration = self._ended[after.service_id]
             if after.revision >= revision and after.job_iteration == iteration:
                 yield f"task {after.id} was created because its job's schedule was removed"

@@ -57,7 +57,7 @@ class MaintenanceRules:
 
     def _handle_event(self, event: Event) -> None:
         before, after = event.before, event.after
-        if isinstance(before, Task) and isinstance(after, Task):
+        if isinstance(before, Task) and isinstance(after, Task) and after.one_off is None:
             self._check_eviction(before, after)
         elif isinstance(before, Service) and isinstance(after, Service):
             self._check_at_most_one_removal(before, after)

@@ -109,6 +109,8 @@ class SlotRules:
     def check_start(self, store: Store, started: SimulatedTask) -> Iterator[str]:
         """Check a task that is starting on a host, and yield any violations."""
         work = started.workload
+        if work.one_off is not None:
+            return
         slot_key = (
             work.service_id,
             work.slot,

@@ -14,6 +14,7 @@ from tests.sim.storm.features.images import Images
 from tests.sim.storm.features.inspection import Inspection
 from tests.sim.storm.features.maintenance import Drills, Fencing
 from tests.sim.storm.features.networks import Networks, Tunnels
+from tests.sim.storm.features.one_off import OneOffTasks
 from tests.sim.storm.features.rebalancing import Rebalancing
 from tests.sim.storm.features.rollbacks import Rollbacks
 from tests.sim.storm.features.schedules import Schedules
@@ -38,6 +39,7 @@ FEATURES: dict[str, type[Feature]] = {
         Csi,
         Volumes,
         Copies,
+        OneOffTasks,
         Rollbacks,
         Rebalancing,
         Drills,

@@ -1,0 +1,232 @@
+"""Tests how one-off tasks are created, placed and removed, and that they never count as replicas."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Update
+from swarm.model.errors import SwarmError
+from swarm.model.ids import NodeId, TaskId
+from swarm.model.objects import Task
+from swarm.model.one_off import OneOff, OneOffSpec, apply_overrides
+from swarm.model.placement_reasons import ReasonCode
+from swarm.model.specs import (
+    NO_ENTRYPOINT,
+    ContainerSpec,
+    Dependency,
+    GenericSpec,
+    Global,
+    Mount,
+    Port,
+    Replicated,
+    ReplicatedJob,
+    ResourceRequirements,
+    Resources,
+    ServiceSpec,
+    TaskSpec,
+)
+from swarm.model.states import Availability, MountType, NodeState, TaskState
+from swarm.model.users import Quota, User, UserRole
+from swarm.plan.one_off import requests
+from swarm.plan.one_off.planner import CLIENT_GONE_REASON, ONE_OFF_LEASE_S, OneOffPlanner
+from swarm.plan.progress.counts import count_service_tasks
+from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.scheduler.planner import Scheduler
+from swarm.plan.volumes.planner import VolumesPlanner
+from tests.plan.world import World, planners, spec
+
+
+def make_world(service: ServiceSpec, nodes: str = "a b", **description: Any) -> World:
+    world = World(all=[*planners(), Scheduler(), VolumesPlanner(), OneOffPlanner()])
+    for name in nodes.split():
+        world.add_node(name, **{"executors": ("process", "docker"), **description})
+    world.create(service)
+    world.run()
+    return world
+
+
+def start(world: World, id: str = "once", slot: str = "", by: str = "a") -> Task:
+    world.commit(*requests.create_one_off_task(world.store, TaskId(id), "web", slot, OneOff(NodeId(by)), world.now))
+    world.run()
+    return world.task(id)
+
+
+def release(world: World, id: str = "once") -> None:
+    world.commit(*requests.release_one_off_task(world.store, TaskId(id), CLIENT_GONE_REASON))
+    world.run()
+    world.run()
+
+
+def container(*mounts: Mount, replicas: int = 1) -> ServiceSpec:
+    return ServiceSpec("web", TaskSpec(ContainerSpec("db", mounts=mounts)), Replicated(replicas))
+
+
+@pytest.mark.parametrize("mode", [Replicated(0), Replicated(2), Global(), ReplicatedJob()])
+def test_one_off_task_runs_without_changing_the_replicas(mode: Any) -> None:
+    world = make_world(evolve(spec(mode=mode), ports=(Port(80, 80),)))
+    before = world.tasks(), count_service_tasks(world.store, world.service())
+    assert start(world).status.state is TaskState.RUNNING  # although replicas may hold the port on every node
+    assert not requests.create_one_off_task(world.store, TaskId("once"), "web", "", OneOff(NodeId("a")), world.now)
+    world.new_leader()
+    world.pass_time(3 * ONE_OFF_LEASE_S)
+    assert world.task("once").is_up
+    world.report("once", TaskState.FAILED)
+    world.pass_time(ONE_OFF_LEASE_S + 1)
+    assert world.store.task(TaskId("once")) is None
+    assert (world.tasks(), count_service_tasks(world.store, world.service())) == before
+
+
+def test_one_off_task_waits_for_capacity_only_while_its_lease_is_renewed() -> None:
+    resources = Resources(nano_cpus=10, memory_bytes=10)
+    world = make_world(spec(resources=ResourceRequirements(reservations=resources)), "a", resources=resources)
+    assert "no suitable node" in start(world).status.error
+    world.pass_time(ONE_OFF_LEASE_S - 1)
+    world.commit(*requests.renew_one_off_task(world.store, TaskId("once")))
+    world.scale(0)
+    world.pass_time(3)
+    assert world.task("once").is_up
+    start(world, "second")
+    world.pass_time(ONE_OFF_LEASE_S + 1)
+    assert world.store.task(TaskId("second")) is None
+    assert not requests.renew_one_off_task(world.store, TaskId("second"))
+
+
+def test_one_off_task_is_not_placed_on_an_older_node() -> None:
+    assert not start(make_world(spec(), version=8)).node_id
+
+
+def test_at_most_one_excludes_replicas_and_one_off_tasks_in_both_directions() -> None:
+    world = make_world(evolve(spec(), at_most_one=True))
+    with pytest.raises(SwarmError, match="one of its tasks is running"):
+        start(world)
+    replica = world.running()[0].id
+    world.stubborn.add(replica)
+    world.scale(0)
+    world.run()
+    assert f"waiting for task {replica}" in start(world).status.error
+    world.stubborn.clear()
+    world.pass_time(2)
+    assert world.task("once").is_up
+    with pytest.raises(SwarmError, match="one-off task once"):
+        start(world, "second")
+    world.scale(1)
+    world.run()
+    assert "waiting for one-off task once" in world.live()[0].status.error
+    world.stubborn.add(TaskId("once"))
+    release(world)
+    assert "waiting for one-off task once" in start(world, "second").status.error
+    release(world, "second")
+    assert not world.running()
+    world.stubborn.clear()
+    world.pass_time(2)
+    assert world.running()
+
+
+def test_at_most_one_replica_that_waits_for_a_dependency_makes_way() -> None:
+    world = make_world(evolve(spec(), at_most_one=True, after=(Dependency("db"),)))
+    assert world.live()[0].is_on_node
+    start(world)
+    world.pass_time(2)
+    assert world.task("once").is_up and not any(task.is_on_node for task in world.tasks())
+
+
+@pytest.mark.parametrize("mount", [Mount("/d", "data"), Mount("/d", "/srv/data", MountType.BIND)])
+def test_one_off_task_goes_where_the_data_is(mount: Mount) -> None:
+    world = make_world(container(mount))
+    home = world.running()[0].node_id
+    assert start(world).node_id == home  # although the other node is idle
+    world.set_node(home, availability=Availability.PAUSE)
+    assert f"is on {home}" in start(world, "second").status.error
+
+
+@pytest.mark.parametrize("source", ["data", "data-{{.Task.Slot}}"])
+def test_one_off_task_uses_the_volume_of_its_slot(source: str) -> None:
+    world = make_world(container(Mount("/d", source), replicas=2), "a b c")
+    for task in world.running():
+        assert start(world, f"once{task.slot}", str(task.slot)).node_id == task.node_id
+    for slot in ("3", "x"):
+        with pytest.raises(SwarmError, match="slot"):
+            start(world, "third", slot)
+
+
+def test_one_off_task_of_a_global_service_runs_on_the_named_node() -> None:
+    assert start(make_world(spec(mode=Global())), slot="b").node_id == "b"
+
+
+def test_drain_waits_for_a_started_one_off_task_and_node_loss_removes_it() -> None:
+    world = make_world(spec(replicas=0))
+    node = start(world).node_id
+    world.set_node(node, availability=Availability.DRAIN)
+    world.run()
+    assert world.task("once").is_up and "runs to completion" in compute_drain_progress(world.store, node).blocked[0]
+    world.set_node(node, availability=Availability.ACTIVE)
+    world.run()
+    assert world.task("once").has_reason(ReasonCode.PLACED)
+    world.silent.add(node)
+    world.set_node(node, state=NodeState.DOWN)
+    world.run()
+    assert not world.store.tasks()
+
+
+def test_one_off_task_survives_updates_and_goes_with_its_service() -> None:
+    world = make_world(spec())
+    start(world)
+    for version in range(2, 15):
+        world.declare(spec(version=str(version)))
+        world.pass_time(6)
+    assert world.task("once").is_up and world.program(world.task("once")) == "1"
+    with pytest.raises(SwarmError, match="not a one-off task"):
+        requests.remove_one_off_task(world.store, "web.1", "a")
+    assert requests.remove_one_off_task(world.store, "once", "a")[1]
+    id = world.service().id
+    world.remove()
+    world.pass_time(2)
+    assert not world.store.tasks() and not world.store.revisions_of(id)
+
+
+def test_one_off_tasks_count_toward_the_quota() -> None:
+    world = make_world(spec())
+    assert world.store.cluster is not None
+    users = (
+        User("ann", UserRole.DEPLOYER, ("web",), quota=Quota(tasks=2)),
+        User("bob", UserRole.DEPLOYER, ("web",), quota=Quota(memory_bytes=1 << 30)),
+    )
+    world.commit(Update(evolve(world.store.cluster, people=users)))
+    start(world, by="@ann")
+    with pytest.raises(SwarmError, match="3 tasks, but the quota is 2"):
+        start(world, "second", by="@ann")
+    with pytest.raises(SwarmError, match="must set a resource limit"):
+        start(world, "second", by="@bob")
+    release(world)
+    assert start(world, "second", by="@ann").is_up
+
+
+def test_other_runtimes_and_too_many_one_off_tasks_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(SwarmError, match="cannot run one-off tasks"):
+        start(make_world(ServiceSpec("web", TaskSpec(GenericSpec("wasm")))))
+    monkeypatch.setattr(requests, "ONE_OFF_TASKS_PER_SERVICE_MAX", 1)
+    world = make_world(spec())
+    start(world)
+    with pytest.raises(SwarmError, match="which is the limit"):
+        start(world, "second")
+
+
+@pytest.mark.parametrize(
+    ("overrides", "expected"),
+    [
+        (OneOffSpec(), (("init",), ("serve",))),
+        (OneOffSpec(("ls",)), (("init",), ("ls",))),
+        (OneOffSpec(entrypoint=("sh",)), (("sh",), ())),
+        (OneOffSpec(("ls",), entrypoint=NO_ENTRYPOINT), (NO_ENTRYPOINT, ("ls",))),
+    ],
+)
+def test_command_and_entrypoint_combine_as_in_compose(overrides: OneOffSpec, expected: object) -> None:
+    service = ServiceSpec(
+        "web", TaskSpec(ContainerSpec("db", ("init",), ("serve",), labels={"traefik.enable": "true"}))
+    )
+    runtime = apply_overrides(service, overrides).task.runtime
+    assert isinstance(runtime, ContainerSpec)
+    assert (runtime.command, runtime.args) == expected and runtime.labels == {"traefik.enable": "false"}

@@ -1,0 +1,81 @@
+"""Tests one-off tasks in a simulated cluster: from every manager, across a leader change, and when a party vanishes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from swarm.model.objects import Task
+from swarm.model.one_off import OneOffSpec
+from swarm.plan.one_off.planner import ONE_OFF_LEASE_S
+from swarm.runtime.errors import SwarmError
+from swarm.runtime.ref import Inlet
+from swarm.testing.world import World
+from swarm.wire.messages.exec import ExecInput, ExecOutput, RunExec
+from swarm.wire.messages.one_off import RemoveOneOffTask
+from tests.sim.exec_client import get_keyboard
+from tests.sim.scenario_helpers import assert_no_violations, boot_with_web_service, get_leader_name
+
+
+@asynccontextmanager
+async def run_cat(
+    world: World, manager: str
+) -> AsyncIterator[tuple[Callable[[bytes], Awaitable[None]], Inlet[ExecOutput]]]:
+    """Start a one-off task that echoes its input. Yield a function that sends input, and the output."""
+    keyboard, session = get_keyboard(world), f"{manager}-{trio.current_time()}"
+    async with world.stream(
+        manager, RunExec("web", OneOffSpec(("cat",), has_input=True), session), to="exec"
+    ) as output:
+        assert await output.receive() == ExecOutput()
+        await trio.sleep(1)
+        yield lambda data: keyboard.type(session, ExecInput(data)), output
+
+
+def list_one_off_tasks(world: World) -> list[Task]:
+    return [task for task in world.checkers.store.tasks() if task.one_off is not None]
+
+
+def list_hosts(world: World) -> list[str]:
+    """Return the machines on which a one-off task is running."""
+    return [name for name, node in world.nodes.items() for work in node.machine.tasks.list_running() if work.one_off]
+
+
+def test_one_off_task_returns_its_exit_code_and_is_removed() -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 3, 1, 2)
+        for manager in ("m1", "m2", "m3"):
+            async with run_cat(world, manager) as (send, output):
+                await send(b"hello")
+                await send(b"exit 7")
+                assert [item async for item in output] == [ExecOutput(b"hello"), ExecOutput(exit_code=7)]
+        async with run_cat(world, "m1") as (_, output):
+            await world.ask("m2", RemoveOneOffTask(list_one_off_tasks(world)[-1].id))
+            with pytest.raises(SwarmError, match="stopped before its command finished: removed by"):
+                await output.receive()
+        async with run_cat(world, "m1"):
+            assert list_hosts(world)
+        await trio.sleep(5)
+        assert not list_one_off_tasks(world) and not list_hosts(world)
+
+    assert_no_violations("one-off", story)
+
+
+@pytest.mark.parametrize("victim", ["manager", "node"])
+def test_one_off_task_is_stopped_after_a_daemon_on_its_path_crashes(victim: str) -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 3, 1, 3)
+        manager = get_leader_name(world)
+        with pytest.raises(SwarmError):
+            async with run_cat(world, manager) as (_, output):
+                name = manager if victim == "manager" else list_hosts(world)[0]
+                await world.crash(name)
+                await output.receive()
+        await trio.sleep(3)
+        world.start(name)
+        await trio.sleep(ONE_OFF_LEASE_S + 20)
+        assert not list_one_off_tasks(world) and not list_hosts(world)
+
+    assert_no_violations(f"one-off {victim}", story)
