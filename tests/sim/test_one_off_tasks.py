@@ -68,10 +68,10 @@ def test_one_off_task_is_stopped_after_a_daemon_on_its_path_crashes(victim: str)
     async def story(world: World) -> None:
         await boot_with_web_service(world, 3, 1, 3)
         manager = get_leader_name(world)
-        with pytest.raises(SwarmError):
-            async with run_cat(world, manager) as (_, output):
-                name = manager if victim == "manager" else list_hosts(world)[0]
-                await world.crash(name)
+        async with run_cat(world, manager) as (_, output):
+            name = manager if victim == "manager" else list_hosts(world)[0]
+            await world.crash(name)
+            with pytest.raises(SwarmError):
                 await output.receive()
         await trio.sleep(3)
         world.start(name)

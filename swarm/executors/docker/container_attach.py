@@ -14,6 +14,11 @@ from swarm.executors.exec import ExecOutputCallback
 from swarm.model.one_off import OneOffSpec
 from swarm.ports.system import processes
 
+READ_AHEAD_CHUNKS_MAX = 256
+"""The maximum number of chunks, of up to 64 KiB each, that are buffered for a slow client. The engine and the socket
+hold less than 2 MiB when a container exits.
+"""
+
 
 async def attach_container(engine: RawEngineClient, container: str, spec: OneOffSpec) -> ContainerStreams:
     """Attach to a container. The engine has registered the streams once it responds, so no output is missed."""
@@ -37,7 +42,46 @@ class ContainerStreams:
     _has_terminal: bool
 
     async def copy_output(self, output: ExecOutputCallback) -> None:
-        await copy_engine_output(self._connection.receive, output, has_terminal=self._has_terminal)
+        """Forward the output at the client's pace while the container runs, and read ahead once it has exited.
+
+        Two seconds after a container's exit, the engine discards the output that it has not been able to pass on. A
+        client that pauses at that moment would lose the end of its dump, and still get exit code 0.
+        """
+        credit = trio.Semaphore(1)
+        sender, receiver = trio.open_memory_channel[bytes](READ_AHEAD_CHUNKS_MAX)
+
+        async def read_output() -> None:
+            while True:
+                await credit.acquire()
+                await sender.send(await self._connection.receive())
+
+        async def read_ahead_after_exit() -> None:
+            if (process := await self._find_host_process()) is not None:
+                await processes.wait_for_exit(process)
+            for _ in range(READ_AHEAD_CHUNKS_MAX):
+                credit.release()
+
+        async def receive() -> bytes:
+            data = await receiver.receive()
+            credit.release()
+            return data
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read_output)
+            nursery.start_soon(read_ahead_after_exit)
+            await copy_engine_output(receive, output, has_terminal=self._has_terminal)
+            nursery.cancel_scope.cancel()
+
+    async def _find_host_process(self) -> processes.ProcessId | None:
+        """Return the container's first process, or None if it has exited or is not visible on this host."""
+        try:
+            container_info = await self._engine.ask("GET", f"/containers/{self._container}/json")
+        except ExecutorError:
+            return None
+        seen = processes.stat(container_info["State"]["Pid"]) if container_info["State"].get("Pid") else None
+        # The engine's PID may belong to another namespace, so verify that the process is in the container's cgroup.
+        is_visible = seen is not None and container_info["Id"] in processes.read_cgroup_paths(seen.id.pid)
+        return seen.id if seen is not None and is_visible else None
 
     async def send(self, data: bytes) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the container has exited

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Mapping
 
+from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
 from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages
 from swarm.executors.exec import SupportsExec
@@ -29,6 +30,7 @@ class SimController:
     terminate = make_revocable_method(Controller.terminate)
     run_program = make_revocable_method(SupportsExec.run_program)
     connect_to_port = make_revocable_method(SupportsPortForward.connect_to_port)
+    attach = make_revocable_method(SupportsAttach.attach)
     copy = make_revocable_method(SupportsExec.copy)
     file_stat = make_revocable_method(SupportsExec.file_stat)
     remove = make_revocable_method(Controller.remove)
