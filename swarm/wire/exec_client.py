@@ -64,11 +64,6 @@ class ExecClient(LocalClient):
         """Whether the process is ready for another chunk of input."""
         return bool(self._input and self._mux.get_credit(self._input))
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether the session has failed. `wait` raises the error once `output` has been consumed."""
-        return bool(self._events) and isinstance(self._events[0], CallFailed)
-
     def send(self, item: ExecInput) -> None:
         """Send a chunk of input. Call this only while `accepts_input` is true."""
         self._mux.send_item(self._input, encode_reply(_READ_INPUT_DECLARATION, item))
@@ -76,8 +71,7 @@ class ExecClient(LocalClient):
 
     def wait(self) -> None:
         """Block until data arrives, and process it. Raises `SwarmError` if the process could not be started."""
-        if not self.has_failed:
-            self._receive_messages(math.inf)
+        self._receive_messages(math.inf)
         self._process_events()
 
     def next_output(self) -> ExecOutput | None:
@@ -105,9 +99,6 @@ class ExecClient(LocalClient):
                 case CallCancelled() if event.call == self._input:
                     self._input = 0
                 case CallFailed() if event.call == self._call:
-                    if self.output:  # deliver the output that preceded the error first
-                        self._events.appendleft(event)
-                        break
                     raise error_from_wire(event.code, event.text, event.details)
                 case StreamEnded() if event.call == self._call:
                     self.has_ended = True

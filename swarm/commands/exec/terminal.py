@@ -73,6 +73,9 @@ def run_one_off_task(context: Context, service: str, spec: OneOffSpec) -> None:
             with _capture_signals() as signals, _use_raw_mode(spec.has_terminal and spec.has_input):
                 code = _OneOffSession(client, spec, signals, None).run()
         except SwarmError as error:
+            with suppress(BrokenPipeError):
+                for item in client.output:  # the task's last output may have arrived together with the error
+                    _write_all(STDERR if item.is_error else STDOUT, item.data)
             if error.code is ErrorCode.NOT_FOUND and error.text.startswith("there is no service"):
                 exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
             fail(error)
@@ -184,8 +187,6 @@ class _TerminalSession:
                 os.set_blocking(self._terminal, True)
             _write_all(STDERR if item.is_error else STDOUT, item.data)
             self._exit_code = item.exit_code
-        if client.has_failed and self._exit_code is None:
-            client.wait()  # raises the error
         if client.has_ended and self._exit_code is None:
             exit_with_error(
                 "the connection to the exec process was closed, which terminates the process", ExitCode.UNREACHABLE

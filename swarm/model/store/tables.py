@@ -47,9 +47,9 @@ class StoreTables:
     """All rows and indexes of the store. Implements `view.StoreView`."""
 
     __slots__ = (
-        "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
-        "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "images", "networks",
-        "published", "_one_offs", "_one_offs", "shared", "stacks", "volumes",
+        "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_one_offs", "_pending",
+        "_service_ids", "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "images",
+        "networks", "published", "shared", "stacks", "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:

@@ -14,6 +14,7 @@ from swarm.model.changes import Create, Update
 from swarm.model.ids import FileNumber, Instant, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network
+from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import (
     ContainerSpec,
     CsiVolumeSpec,
@@ -112,6 +113,8 @@ def test_permission_matrix_matches_the_golden_file(golden: Golden) -> None:
         UpdateFile(FileKind.SECRET, "shop_vault", labels={"path": "bank/key"}),
         InspectFile(FileKind.SECRET, "bank_key"),
         RunExec("bank", ExecSpec(("sh",)), ""),
+        RunExec("bank", OneOffSpec(("sh",)), ""),
+        RunExec("shop_tool", OneOffSpec(("sh",)), ""),
         RunExec("shop_tool", ExecSpec(("sh",)), ""),  # a plain process
         RunExec("shop_web", ExecSpec(("sh",), privileged=True), ""),
     ],
@@ -134,6 +137,7 @@ def test_deployer_cannot_access_other_stacks(world: World, message: Any) -> None
         CreateCsiVolume(CsiVolumeSpec("shop_x", "disk")),
         CreateFile(FileKind.SECRET, "shop_key", b""),
         RunExec("shop_web", ExecSpec(("sh",)), ""),
+        RunExec("shop_web", OneOffSpec(("sh",), user="root", env=("A=1",), entrypoint=("env",)), ""),
     ],
 )
 def test_deployer_can_change_their_own_stack(world: World, message: Any) -> None:
