@@ -34,7 +34,7 @@ class OneOff:
     text: str = ""
     """The command, shortened and with credentials masked. Empty if the task runs the service's own command."""
     renewals: int = 0
-    """The number of times that the client's manager has renewed the task's lease. See `plan/one_off/planner.py`."""
+    """The number of times that the client's manager has renewed the task's lease. See `plan/one_off.py`."""
 
 
 @union_tag("OneOff")

@@ -10,7 +10,7 @@ from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.numbers import NodeNumbersPlanner
 from swarm.plan.nodes.root_rotation import RootRotationPlanner
 from swarm.plan.nodes.runtimes import RuntimesPlanner
-from swarm.plan.one_off.planner import OneOffPlanner
+from swarm.plan.one_off import OneOffPlanner
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.enforce import ConstraintEnforcer
 from swarm.plan.scheduler.planner import Scheduler

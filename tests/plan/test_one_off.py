@@ -30,10 +30,10 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, MountType, NodeState, TaskState
 from swarm.model.users import Quota, User, UserRole
-from swarm.plan.one_off import requests
-from swarm.plan.one_off.planner import CLIENT_GONE_REASON, ONE_OFF_LEASE_S, OneOffPlanner
+from swarm.plan.one_off import CLIENT_GONE_REASON, ONE_OFF_LEASE_S, OneOffPlanner
 from swarm.plan.progress.counts import count_service_tasks
 from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.requests import one_off as requests
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
 from tests.plan.world import World, planners, spec

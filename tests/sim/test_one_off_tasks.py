@@ -10,7 +10,7 @@ import trio
 
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
-from swarm.plan.one_off.planner import ONE_OFF_LEASE_S
+from swarm.plan.one_off import ONE_OFF_LEASE_S
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Inlet
 from swarm.testing.world import World

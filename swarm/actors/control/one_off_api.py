@@ -10,14 +10,14 @@ from swarm.model.one_off import OneOff, OneOffSpec
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
-from swarm.plan.one_off.planner import CLIENT_GONE_REASON
-from swarm.plan.one_off.requests import (
+from swarm.plan.one_off import CLIENT_GONE_REASON
+from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.one_off import (
     create_one_off_task,
     release_one_off_task,
     remove_one_off_task,
     renew_one_off_task,
 )
-from swarm.plan.requests.authorization import find_author
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.exec import RunExec

@@ -21,8 +21,8 @@ from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
 from swarm.model.states import TaskState
 from swarm.plan.exec import format_command
-from swarm.plan.one_off.planner import ONE_OFF_RENEWAL_INTERVAL_S
-from swarm.plan.one_off.requests import check_cluster_supports_one_off_tasks, check_no_task_is_running
+from swarm.plan.one_off import ONE_OFF_RENEWAL_INTERVAL_S
+from swarm.plan.requests.one_off import check_cluster_supports_one_off_tasks, check_no_task_is_running
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Sink

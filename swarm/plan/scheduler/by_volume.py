@@ -15,9 +15,9 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
-from swarm.plan.one_off.exclusion import describe_one_off_task, find_exclusive_one_off_task
 from swarm.plan.scheduler.filters import describe_filter_failure, find_first_failure, is_ready
 from swarm.plan.scheduler.node_set import NodeSet
+from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task, find_exclusive_one_off_task
 from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import compute_network_owner_affinity, compute_sidecar_affinity, get_network_owner
 from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity, make_claim_key

@@ -12,11 +12,11 @@ from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING
-from swarm.plan.one_off.exclusion import find_exclusive_one_off_task
 from swarm.plan.scheduler import report
 from swarm.plan.scheduler.by_volume import describe_affinity_failure, group_by_affinity, record_volume_claims
 from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.memory import AffinityScan, PendingGroup
+from swarm.plan.scheduler.one_off_exclusion import find_exclusive_one_off_task
 from swarm.plan.scheduler.place import GroupPlacer
 from swarm.plan.scheduler.pools import GroupNodeCounts, NodePool
 from swarm.plan.scheduler.prefetched import place_on_prefetching_nodes

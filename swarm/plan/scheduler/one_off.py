@@ -4,7 +4,7 @@ A one-off task passes the same filters as its service's replicas, with three dif
 
 1. It goes where its slot's data is, and never creates a second, empty instance of a volume.
 2. Its node must run a version that knows one-off tasks. An older node would start a replica instead.
-3. With `--at-most-one`, it waits until no other task of the service is on a node (see `plan/one_off/exclusion.py`).
+3. With `--at-most-one`, it waits until no other task of the service is on a node (see `plan/scheduler/one_off_exclusion.py`).
 
 There are few one-off tasks and a user is waiting for each, so a blocked task is simply retried on a timer.
 """
@@ -22,7 +22,6 @@ from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ONE_OFF_TASKS_VERSION
-from swarm.plan.one_off.exclusion import describe_one_off_wait
 from swarm.plan.scheduler import report
 from swarm.plan.scheduler.by_volume import (
     VolumeClaims,
@@ -32,6 +31,7 @@ from swarm.plan.scheduler.by_volume import (
 )
 from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.groups import prepare_placer
+from swarm.plan.scheduler.one_off_exclusion import describe_one_off_wait
 from swarm.plan.scheduler.pools import GroupNodeCounts
 from swarm.plan.scheduler.sidecars import compute_sidecar_affinity
 from swarm.plan.scheduler.turn import SchedulerRun

@@ -10,7 +10,7 @@ from attrs import evolve
 from swarm.executors.base import Workload
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import Replicated
-from swarm.plan.one_off.planner import ONE_OFF_LEASE_S
+from swarm.plan.one_off import ONE_OFF_LEASE_S
 from swarm.testing.executor import TaskScript
 from swarm.testing.faults import pick_manager
 from swarm.wire.messages.exec import RunExec

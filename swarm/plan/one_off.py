@@ -23,8 +23,8 @@ from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.one_off.exclusion import describe_one_off_task
 from swarm.plan.quarantine import working_on
+from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 
 ONE_OFF_LEASE_S = 45.0
 """Seconds after which a one-off task that is not running is removed, unless its lease is renewed."""

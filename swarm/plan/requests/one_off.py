@@ -17,11 +17,11 @@ from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole
 from swarm.model.versions import ONE_OFF_TASKS_VERSION
 from swarm.model.volumes.mounts import expand_volume_names
-from swarm.plan.one_off.exclusion import describe_one_off_task
 from swarm.plan.quotas import describe_one_off_quota_excess, find_missing_limits
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.lookup import find_node, find_service, find_task
 from swarm.plan.requests.transactions import list_older_managers
+from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 
 ONE_OFF_TASKS_PER_SERVICE_MAX = 64
 """The maximum number of one-off tasks that one service may have at a time."""
