@@ -59,7 +59,7 @@ class AuthorRecordingPlanner:
 
 def check(view: StoreView, event: Event, author: str) -> None:
     """Raise if the event, which is already committed, violates an invariant."""
-    if author and isinstance(event.object, ClusterFile):
+    if author not in ("", "releases") and isinstance(event.object, ClusterFile):
         assert author == "reap" and event.after is None, f"{author} wrote {event.object.id}"
         newest = view.files.get_latest(event.object.kind, event.object.name)
         assert newest is not None and newest.number > event.object.number, "the present content was deleted"
@@ -98,6 +98,8 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
     if author == "order" and after.status == before.status:
         assert after.desired is before.desired
         assert after.waits_for or state is TaskState.READY, "the condition counts when a task starts"
+    elif author == "releases":
+        assert (after.desired, after.status) == (before.desired, before.status), "a release only requests prefetches"
     elif author in ORCHESTRATORS and state is TaskState.REJECTED and before.status.state is TaskState.NEW:
         assert not after.is_live, "only the record of a failed prefetch is rejected by its orchestrator"
     elif author in (*ORCHESTRATORS, "moves", "volumes", "drivers", "one-off"):  # which stop tasks for their volumes

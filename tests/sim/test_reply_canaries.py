@@ -17,6 +17,7 @@ from swarm.ca.credentials import Credentials
 from swarm.executors.exec import ExecSpec
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import Instant, RevisionNumber
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import (
     ContainerSpec,
@@ -28,6 +29,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
+from swarm.model.stacks import StackDeclaration, StackFile
 from swarm.model.states import Availability, FileKind
 from swarm.model.users import UserRole
 from swarm.ports.entropy import SeededEntropy
@@ -54,6 +56,7 @@ from swarm.wire.messages import (
     rebalance,
     roots,
     secrets,
+    stacks,
     usage,
     users,
     volumes,
@@ -70,7 +73,7 @@ from tests.sim.test_networks import simulated_containers
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 LOGIN = "canary-login"
-CANARIES = {"bank_canary_key", "bank_canary_old", "bank_canary_csi", "canary-password", LOGIN}
+CANARIES = {"bank_canary_key", "bank_canary_old", "bank_canary_csi", "bank_canary_stack", "canary-password", LOGIN}
 BANK_KEY = FileReference(SECRET, "bank_canary_key")
 SHARE = {"type": "cifs", "device": "//nas/x", "o": "addr=nas"}
 STREAM_S = 20.0
@@ -79,6 +82,12 @@ STREAM_S = 20.0
 def make_spec(name: str, *files: FileReference, mounts: tuple[Mount, ...] = ()) -> ServiceSpec:
     runtime = ContainerSpec("registry.example/app", registry_auth=LOGIN, mounts=mounts)
     return ServiceSpec(name, TaskSpec(runtime, files=files))
+
+
+def declare_stack(name: str, secret: str) -> StackDeclaration:
+    labels = {STACK_LABEL: name}
+    spec = evolve(make_spec(f"{name}_api", FileReference(SECRET, secret)), labels=labels)
+    return StackDeclaration(name, files=(StackFile(SECRET, secret, b"canary-password", labels),), services=(spec,))
 
 
 def change_task(spec: ServiceSpec, **fields: Any) -> ServiceSpec:
@@ -98,8 +107,8 @@ def get_service(world: World, name: str) -> Service:
 @asynccontextmanager
 async def log_in(world: World, access: UserRole) -> AsyncIterator[Link]:
     """Add a user, and connect from their machine to the manager that is not the leader."""
-    name, stacks = access.name.lower(), ("shop",) if access is UserRole.DEPLOYER else ()
-    invitation = await ask_as_admin(world, users.WriteUser(name, access, stacks))
+    name, granted = access.name.lower(), ("shop",) if access is UserRole.DEPLOYER else ()
+    invitation = await ask_as_admin(world, users.WriteUser(name, access, granted))
     entropy, clock = SeededEntropy(name), world.nodes["m1"].machine.clock
     key = generate_key(entropy.bytes(KEY_RANDOM_BYTES))
     issued = await ask_as_admin(world, users.LogIn(invitation.token, create_csr(key)))
@@ -144,6 +153,7 @@ async def plant_canaries(world: World) -> None:
         await ask_as_admin(
             world, control.UpdateService(service.id, service.version, change_task(service.spec, files=files))
         )
+    await ask_as_admin(world, stacks.DeployStack(declare_stack("bank", "bank_canary_stack")))
     await trio.sleep(30)
     await ask_as_admin(world, secrets.RemoveFiles(SECRET, (old.name,)))
     await ask_as_admin(world, secrets.UpdateFile(SECRET, BANK_KEY.name, b"username=u\npassword=q"))
@@ -167,6 +177,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
+    yield from (stacks.ListReleases("bank"), stacks.WatchRelease("bank", 1))
     yield from (secrets.ReadConfig("shop_conf"), ConnectDocker("session"))
 
 
@@ -185,6 +196,9 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield csi_volumes.CreateCsiVolume(CsiVolumeSpec("shop_disk", "disk"))
     yield csi_volumes.UpdateCsiVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)
+    declaration = declare_stack("shop", "shop_stack_key")
+    yield from (stacks.UploadStackFragment(declaration), stacks.DeployStack(declaration))
+    yield from (stacks.RollbackStack("shop"), stacks.RemoveStack("shop"))
     yield secrets.CreateFile(SECRET, "shop_new", b"new")
     yield from (secrets.UpdateFile(CONFIG, "shop_conf", b"two", plan_only=plan) for plan in (True, False))
     yield from (secrets.RemoveFiles(CONFIG, ("shop_conf",)), control.RemoveService("shop_web"))

@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from attrs import define, evolve, field
 
 from swarm.model.changes import Change
+from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchState
-from swarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec
+from swarm.model.specs import ContainerSpec, Global, GlobalJob, Replicated, ServiceSpec, TaskSpec
 from swarm.model.stacks import Release, StackDeclaration, StepStage
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -34,13 +35,15 @@ CARRIER_CANDIDATES_MAX = 200
 
 
 def list_new_images(view: StoreView, declaration: StackDeclaration) -> dict[str, ServiceSpec]:
-    """Return each image that a service does not run yet, with the first spec that will run it."""
+    """Return each image that a service does not run yet, with the first spec that will run it, reduced to its image
+    and placement."""
     images: dict[str, ServiceSpec] = {}
     for spec in declaration.services:
         service, image = view.get_service_by_name(spec.name), get_image(spec)
         if image and spec.mode != Replicated(0) and (service is None or get_image(service.spec) != image):
-            # The networks may not exist yet, and they do not affect the pull.
-            images.setdefault(image, evolve(spec, task=evolve(spec.task, networks=())))
+            # Nodes may become able to serve the networks, ports and volumes only once the release has created them.
+            runtime = ContainerSpec(image, registry_auth=get_registry_auth(spec))
+            images.setdefault(image, evolve(spec, task=TaskSpec(runtime, placement=spec.task.placement), ports=()))
     return images
 
 

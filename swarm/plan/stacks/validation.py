@@ -15,6 +15,7 @@ from swarm.model.changes import Change, Create, Transaction, Update
 from swarm.model.codec.changes import ENTRY_BYTES_MAX
 from swarm.model.codec.plain import dumps
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import IdGenerator, Instant, NodeId, Version
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec
@@ -106,21 +107,30 @@ def propose_deploy(
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     user = find_author(scratch, NodeId(draft.author))
     inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
-    conflicts = find_conflicts(declaration, inventory)
+    conflicts, warnings = (
+        find_conflicts(declaration, inventory),
+        list(find_empty_volume_warnings(declaration, inventory)),
+    )
 
     def restore_or_report(spec: ServiceSpec, service: Service) -> ServiceSpec:
         try:
-            return checks.restore_hidden_fields(spec, service)
+            restored = checks.restore_hidden_fields(spec, service)
         except SwarmError as error:
             conflicts.append(Conflict("service", spec.name, f"service {spec.name}: {error.text}"))
             return spec
+        if get_registry_auth(spec) and not get_registry_auth(restored):
+            warnings.append(
+                f"service {spec.name} no longer has registry credentials: stored credentials cannot be reused for "
+                "another registry; use --with-registry-auth to set new ones"
+            )
+        return restored
 
     resolved = resolve_declaration(declaration, inventory, restore_or_report)
     draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
-    warnings = (*find_empty_volume_warnings(declaration, inventory), *proposal.result.warnings)
+    warnings += proposal.result.warnings
     notes = tuple(list_notes(declaration, inventory, prune))
-    return evolve(proposal, result=evolve(proposal.result, warnings=warnings, notes=notes))
+    return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
 
 
 def propose_rollback(scratch: Store, draft: Release, number: int | None, ids: IdGenerator) -> Slices[Proposal]:

@@ -18,7 +18,8 @@ from attrs import define, evolve, field
 from swarm.model.changes import Advance, Change, Update
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, RevisionNumber, ServiceId
-from swarm.model.objects import NEVER, Node, Service, Task, TaskStatus
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import NEVER, Node, Revision, Service, Task, TaskStatus
 from swarm.model.specs import Dependency, ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, RestartCondition, TaskState, UpdateState
 from swarm.model.store.view import StoreView
@@ -219,6 +220,10 @@ def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Ad
     return None if blocker.waits_for else Advance(task.id, waits_for="")
 
 
+def _is_same_release(first: Revision, second: Revision) -> bool:
+    return (first.release, first.spec.labels.get(STACK_LABEL)) == (second.release, second.spec.labels.get(STACK_LABEL))
+
+
 def _propagate_dependency_update(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
     """Return the changes that force an update of a service because one of its dependencies was updated.
 
@@ -240,6 +245,13 @@ def _propagate_dependency_update(view: StoreView, service: Service, now: Instant
             or status is None
             or status.state not in _FINISHED_UPDATE_STATES
             or status.completed_at < revision.created_at
+        ):
+            continue
+        # A release updates a service only after its dependencies, whatever the clocks of successive leaders say.
+        if (
+            revision.release
+            and (latest := view.revision(other.id, other.revision))
+            and _is_same_release(latest, revision)
         ):
             continue
         # Date the revision after the dependency's update regardless of this leader's clock, so that each update is
