@@ -8,7 +8,7 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from swarm.executors.base import ExecutorError
-from swarm.ports.network.task_ports import connect_to_first
+from swarm.ports.system.task_ports import connect_to_first
 
 LOOPBACK_ADDRESSES = ("127.0.0.1", "::1")
 

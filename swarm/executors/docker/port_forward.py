@@ -15,9 +15,9 @@ import trio
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.inspection import is_running
 from swarm.executors.port_forward import LOOPBACK_ADDRESSES, connect_to_task
-from swarm.ports.network.task_ports import can_enter_netns
 from swarm.ports.storage.disk import open_descriptor
 from swarm.ports.system import processes
+from swarm.ports.system.task_ports import can_enter_netns
 
 
 async def connect_to_container(container_info: dict[str, Any] | None, port: int) -> trio.SocketStream:
