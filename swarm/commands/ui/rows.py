@@ -198,7 +198,8 @@ def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: boo
     if is_failing and view.desired:
         return Tone.BAD, "keeps failing"
     last_run = next((run for run in reversed(view.service.runs) if run.number), None)
-    if is_job and last_run is not None and last_run.state is RunState.FAILED:
+    # After a stack rollback, the failed run belongs to a spec that has been replaced.
+    if is_job and last_run is not None and last_run.state is RunState.FAILED and not view.service.is_run_waived:
         return Tone.BAD, f"run {last_run.number} failed"
     missing = view.desired - view.running - (0 if is_job else view.completed)
     if missing > 0:

@@ -25,7 +25,7 @@ def check_service_health(view: StoreView, service: Service, now: Instant) -> lis
     name = service.spec.name
     if not isinstance(service.spec.mode, Replicated | Global):
         last_run = next((run for run in reversed(service.runs) if run.number), None)
-        if last_run is None or last_run.state is not RunState.FAILED:
+        if last_run is None or last_run.state is not RunState.FAILED or service.is_run_waived:
             return []
         text = f"run {last_run.number} of job {name} failed"
         return [Finding(Check.SERVICE, text, f"swarm svc runs {quote_for_shell(name)}", is_suggestion=True)]

@@ -81,6 +81,7 @@ def test_job_is_shown_as_failed_until_its_next_run_starts() -> None:
     job = evolve(SERVICE.service, spec=evolve(SPEC, mode=ReplicatedJob()), runs=runs)
     row = build_service_row(ServiceView(job, 0, 0))
     assert (row.tone, row.state) == (Tone.BAD, "run 1 failed")
+    assert build_service_row(ServiceView(evolve(job, waived_iteration=job.job_iteration), 0, 0)).tone is Tone.IDLE
     assert (
         build_service_row(ServiceView(evolve(job, runs=(*runs, JobRun(2, RunState.RUNNING))), 1, 1)).state == "working"
     )

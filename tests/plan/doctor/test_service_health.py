@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from swarm.model.specs import ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.states import NodeState, RestartCondition, UpdateState
 from swarm.plan.doctor.service_health import TASK_START_GRACE_S, check_service_health
@@ -60,3 +62,5 @@ def test_failed_job_is_a_suggestion() -> None:
     world.run()
     (finding,) = check_service_health(world.store, world.service(), world.now)
     assert (finding.text, finding.is_suggestion) == ("run 1 of job web failed", True)
+    rolled_back = evolve(world.service(), waived_iteration=world.service().job_iteration)
+    assert check_service_health(world.store, rolled_back, world.now) == []
