@@ -27,6 +27,7 @@ from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
+from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReportState
 from swarm.model.store.store import Store, get_kind
 from swarm.moved import add_released_names
@@ -43,6 +44,7 @@ from swarm.testing.checks.networks import find_attachment_problem
 from swarm.testing.checks.one_off import OneOffRules
 from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS  # released here
 from swarm.testing.checks.raft import RaftRules
+from swarm.testing.checks.releases import ReleaseRules
 from swarm.testing.checks.senders import SenderRules
 from swarm.testing.checks.slots import SlotRules
 from swarm.testing.checks.updates import EarlyStopChecker, find_parallelism_violation
@@ -85,6 +87,7 @@ class Checkers:
     one_offs: OneOffRules = field(init=False, factory=OneOffRules)
     files: FileRules = field(factory=FileRules)
     jobs: JobRules = field(factory=JobRules, kw_only=True)
+    releases: ReleaseRules = field(factory=ReleaseRules, kw_only=True)
     excuses: list[WaitExemption] = field(factory=list, kw_only=True)
     """Predicates that allow a task to keep waiting in a converged cluster, for example because of a start order."""
     _requested: set[str] = field(factory=set, init=False)
@@ -244,8 +247,9 @@ class Checkers:
             self.senders.record_event(event)
             if objection := self._early_stops.check_event(self.store, event):
                 self.fail(objection)
-            for objection in (*self.files.check_event(self.store, event), *self.jobs.check_event(self.store, event)):
-                self.fail(objection)
+            for rules in (self.files, self.jobs, self.releases):
+                for objection in rules.check_event(self.store, event):
+                    self.fail(objection)
             if isinstance(stored_object, Node) and stored_object.spec.availability is Availability.PAUSE:
                 self._once_paused.update(
                     task.id for task in self.store.tasks_of_node(stored_object.id) if not task.slot
@@ -409,6 +413,7 @@ class Checkers:
         self.one_offs.reset_after_restore()
         self.files.reset_after_restore(self.store)
         self.jobs.reset_after_restore()
+        self.releases.reset_after_restore()
         self._touched = {self.store.version: list(self.store.dump())}
         for listener in self.on_restore:
             listener(index)
@@ -428,10 +433,17 @@ class Checkers:
 def _strip_reset_fields(stored_object: StoreObject | None) -> object:
     """Return a copy of the object without the fields that are reset when a backup is restored.
 
-    A restore resets these fields because the backup's volume locations may be older than what the nodes know.
+    A restore resets these fields because the backup's volume locations may be older than what the nodes know. It
+    also cancels running releases, which deletes their parts.
     """
     if isinstance(stored_object, Node):
         return evolve(stored_object, version=Version(0), volume_report=VolumeReportState.NONE)
+    if isinstance(stored_object, Stack):
+        return stored_object.name, stored_object.created_by, stored_object.release
+    if isinstance(stored_object, Release):
+        return stored_object.id, stored_object.author, stored_object.changes
+    if isinstance(stored_object, StackPart):
+        return None
     if isinstance(stored_object, Volume):
         return (
             None

@@ -14,6 +14,7 @@ from attrs import define, field
 
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Task, make_reference_key, make_revision_key
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.store.store import Store
@@ -77,6 +78,8 @@ class FileRules:
                 )
         if store.files.get_latest(file.kind, file.name) is not file:
             return  # it was removed again, or replaced by the next version, in the same entry
+        if store.stacks.get_running_release(file.labels.get(STACK_LABEL, "")) is not None:
+            return  # a release gives each service the new content in that service's own step
         for revision in store.files.find_name_consumers(file.kind, file.name):
             service = store.service(revision.service_id)
             if (

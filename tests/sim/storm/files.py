@@ -234,7 +234,7 @@ class Files:
                 continue
             for use in service.spec.task.files:
                 newest = store.files.get_latest(use.kind, use.name)
-                if newest is None or newest.number != use.number:
+                if (use.kind, use.name) in NAMES and (newest is None or newest.number != use.number):
                     world.checkers.fail(
                         f"{service.spec.name} ended up with {make_reference_key(use)}, and the newest is {newest}"
                     )

@@ -16,6 +16,7 @@ from tests.sim.storm.features.maintenance import Drills, Fencing
 from tests.sim.storm.features.networks import Networks, Tunnels
 from tests.sim.storm.features.one_off import OneOffTasks
 from tests.sim.storm.features.rebalancing import Rebalancing
+from tests.sim.storm.features.releases import Releases
 from tests.sim.storm.features.rollbacks import Rollbacks
 from tests.sim.storm.features.schedules import Schedules
 from tests.sim.storm.features.stacks import Stacks
@@ -34,6 +35,7 @@ FEATURES: dict[str, type[Feature]] = {
         Images,
         Schedules,
         StartOrder,
+        Releases,
         Autoscaling,
         AtMostOne,
         Csi,

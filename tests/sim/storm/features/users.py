@@ -105,7 +105,7 @@ class Users(Feature):
     async def renew(self) -> None:
         assert self._credentials is not None, "the user logged in after the boot"
         key = self._credentials.key_pem
-        issued = await self._ask_as_user(RenewLogin(create_csr(key)))
+        issued = await self.ask_as_user(RenewLogin(create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
 
     async def use_token(self) -> None:
@@ -132,7 +132,7 @@ class Users(Feature):
         runtime = evolve(service.spec.task.runtime, **self.draw.pick(ESCALATIONS))
         spec = evolve(service.spec, task=evolve(service.spec.task, runtime=runtime))
         try:
-            await self._ask_as_user(UpdateService(service.id, service.version, spec))
+            await self.ask_as_user(UpdateService(service.id, service.version, spec))
         except SwarmError as error:
             if "host privileges" in error.text:
                 self.world.checkers.probe("host privileges refused to a user")
@@ -143,13 +143,13 @@ class Users(Feature):
     async def _send(self, request: Request[Any]) -> Any:
         if not self.story.is_calm and self.draw.one_in(2):
             try:
-                return await self._ask_as_user(request)
+                return await self.ask_as_user(request)
             except SwarmError as error:
                 if error.code is not ErrorCode.DENIED:
                     raise
         return await self.story.ask_as_admin(request)
 
-    async def _ask_as_user(self, request: Request[Any]) -> Any:
+    async def ask_as_user(self, request: Request[Any]) -> Any:
         """Send a request with the user's certificate. A manager that cannot be reached with it counts as DENIED."""
         existed, changes = self._has_credential(), self._user_changes
         ports = SimPorts(self._laptop, self.world.network, self.world.level)

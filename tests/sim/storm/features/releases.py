@@ -1,0 +1,218 @@
+"""Deploys and rolls back a stack whose migrations fail and whose versions crash, from clients that may vanish.
+
+The stack has a database, a migration that waits for it, a web service that waits for the migration, and sometimes a
+worker. The other features change these services between and during releases. `swarm.testing.checks.releases` checks
+what each release does; this feature checks that plans agree with deploys, and that every release ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import trio
+from attrs import evolve
+
+from swarm.executors.base import Workload
+from swarm.model.changes import Kind
+from swarm.model.events import Event
+from swarm.model.labels import STACK_LABEL
+from swarm.model.specs import (
+    ContainerSpec,
+    Dependency,
+    FileReference,
+    ProcessSpec,
+    Replicated,
+    ReplicatedJob,
+    RestartPolicy,
+    ServiceSpec,
+    StartCondition,
+    TaskSpec,
+    UpdateConfig,
+)
+from swarm.model.stacks import FailurePolicy, Release, StackDeclaration, StackFile
+from swarm.model.states import FailureAction, FileKind, RestartCondition, UpdateOrder
+from swarm.runtime.errors import SwarmError
+from swarm.runtime.message import Request
+from swarm.testing.executor import TaskScript
+from swarm.testing.faults import WorldAction, pick_manager
+from swarm.wire.messages.stacks import (
+    DeployStack,
+    ListReleases,
+    RemoveStack,
+    RollbackStack,
+    UploadStackFragment,
+    WatchRelease,
+)
+from tests.sim.storm.features.base import Action, Feature
+from tests.sim.storm.features.containers import REGISTRY_IMAGE, Containers
+from tests.sim.storm.features.users import STACK, Users
+
+DATABASE, MIGRATION, WEB, WORKER = (f"{STACK}_{name}" for name in ("db", "job-migrate", "web", "worker"))
+SECRET = f"{STACK}_password"
+BROKEN = "broken"
+"""The word in a command that makes the task fail, until the faults end."""
+END_S = 240.0
+"""Seconds within which a release must end once the faults have ended."""
+BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART})
+"""The kinds of objects that a deploy request itself writes, and that do not affect its steps."""
+
+
+class Releases(Feature):
+    name = "releases"
+    requires = ("stacks", "start-order")
+
+    def before_boot(self) -> None:
+        self._version = 0
+        self._declaration = self._draw_declaration(may_break=False)
+        self._changes = 0
+        """The number of committed changes that could affect a plan."""
+        self._changes_at_release: dict[str, int] = {}
+        """The value of `_changes` when each release was created, by the release's message."""
+        self.world.checkers.on_event.append(self._record_event)
+
+    async def after_boot(self) -> None:
+        await self.story.ask_as_admin(DeployStack(self._declaration))
+        await self._wait_for_release()
+
+    def script(self, workload: Workload, script: TaskScript) -> TaskScript:
+        if workload.spec.name not in (MIGRATION, WEB):
+            return script
+        is_broken = BROKEN in workload.spec.task.runtime.command and not self.story.is_calm
+        if workload.spec.name == MIGRATION or is_broken:
+            return evolve(script, runs_s=self.draw.uniform(0.1, 1.0), exit_code=int(is_broken))
+        return script
+
+    def actions(self) -> Sequence[Action]:
+        deploys = (self.deploy,) * 4
+        return (*deploys, self.deploy_again, self.deploy_and_vanish, self.roll_back, self.roll_back, self.remove)
+
+    def faults(self) -> dict[str, WorldAction]:
+        return {"leader-dies-in-release": self._kill_leader_after_step}
+
+    async def heal(self) -> None:
+        """Deploy a version that works, as an operator would after a failed release."""
+        await self._wait_for_release()
+        request = DeployStack(self._draw_declaration(may_break=False))
+        await self.story.retry(partial(self.story.ask_as_admin, request))
+        await self._wait_for_release()
+
+    # --- operator actions ------------------------------------------------------------------------------------------
+    async def deploy(self) -> None:
+        """Deploy a new version, and follow the release as the command does."""
+        self._declaration = self._draw_declaration(may_break=True)
+        await self.deploy_again()
+
+    async def deploy_again(self) -> None:
+        """Deploy the last file again, which retries a failed job."""
+        policy = self.draw.pick(tuple(FailurePolicy))
+        await self._plan_and_send(DeployStack(self._declaration, prune=self.draw.one_in(4), on_failure=policy))
+
+    async def deploy_and_vanish(self) -> None:
+        """Upload a new version in two fragments, and disconnect at a random point."""
+        declaration = self._draw_declaration(may_break=True)
+        with trio.move_on_after(self.draw.uniform(0.0, 0.1)):
+            upload = await self.story.ask_as_admin(UploadStackFragment(evolve(declaration, services=())))
+            await self.story.ask_as_admin(DeployStack(evolve(declaration, files=()), upload=upload))
+
+    async def roll_back(self) -> None:
+        numbers = [view.release.number for view in await self.story.ask(ListReleases(STACK))]
+        await self._plan_and_send(RollbackStack(STACK, self.draw.pick(numbers) if self.draw.one_in(3) else None))
+
+    async def remove(self) -> None:
+        """Send the requests with which `swarm stack rm` cancels the running release and deletes the history."""
+        await self.story.ask(RemoveStack(STACK, keeps_history=not self.draw.one_in(3)))
+
+    async def _plan_and_send(self, request: DeployStack | RollbackStack) -> None:
+        users = self.story.feature(Users)
+        send: Callable[[Request[Any]], Awaitable[Any]] = self.story.ask_as_admin
+        if users is not None and self.draw.one_in(2):
+            send = users.ask_as_user
+        request, changes = evolve(request, message=self.draw.new()), self._changes
+        plan = await send(evolve(request, plan_only=True))
+        result = await send(request)
+        is_same_state = changes == self._changes_at_release.get(request.message, self._changes)
+        # The target of a rollback depends on the history, which the planner may have extended in between.
+        if is_same_state and plan.restores == result.restores:
+            self.world.checkers.probe("plan compared with deploy")
+            if (plan.steps, plan.problems) != (result.steps, result.problems):
+                self.world.checkers.fail(f"on the same state, the plan was {plan} but the deploy was {result}")
+        if result.release:
+            watch = WatchRelease(STACK, result.release)
+            with trio.move_on_after(self.draw.uniform(0.0, 10.0)):
+                async with self.world.stream(pick_manager(self.world), watch, to="stacks") as reports:
+                    async for _ in reports:
+                        pass
+
+    async def _kill_leader_after_step(self, world: object) -> None:
+        """Start a release, and kill the leader right after a random one of the release's commits."""
+        commits_left, is_due = self.draw.integer(1, 6), trio.Event()
+
+        def count_commit(event: Event) -> None:
+            nonlocal commits_left
+            commits_left -= event.kind is Kind.STACK
+            if commits_left <= 0:
+                is_due.set()
+
+        self.world.checkers.on_event.append(count_commit)
+        try:
+            with trio.move_on_after(10.0), suppress(SwarmError):
+                self._declaration = self._draw_declaration(may_break=True)
+                await self.story.ask_as_admin(DeployStack(self._declaration, on_failure=FailurePolicy.ROLLBACK))
+                await is_due.wait()
+        finally:
+            self.world.checkers.on_event.remove(count_commit)
+        leader = self.world.leader
+        if is_due.is_set() and leader is not None and leader.is_up:
+            await self.world.crash(leader.name)
+            await trio.sleep(self.draw.uniform(0.0, 3.0))
+            if not leader.is_up:
+                self.world.start(leader.name)
+
+    # --- the stack -------------------------------------------------------------------------------------------------
+    def _draw_declaration(self, *, may_break: bool) -> StackDeclaration:
+        self._version += 1
+        version = str(self._version)
+        migration, web = ((version, BROKEN) if may_break and self.draw.one_in(3) else (version,) for _ in range(2))
+        update = UpdateConfig(
+            failure_action=self.draw.pick(tuple(FailureAction)), monitor_s=1.5, order=self.draw.pick(tuple(UpdateOrder))
+        )
+        after_migration = (Dependency(MIGRATION, StartCondition.COMPLETED),)
+        services = [
+            self._build_spec(DATABASE, (str(self._version // 5),), Replicated(1)),
+            self._build_spec(MIGRATION, migration, ReplicatedJob(1, 1), after=(Dependency(DATABASE),)),
+            self._build_spec(WEB, web, Replicated(2), after=after_migration, update=update),
+        ]
+        if self.draw.one_in(3):
+            services.append(self._build_spec(WORKER, (version,), Replicated(1), after=after_migration))
+        password = StackFile(FileKind.SECRET, SECRET, b"%d" % (self._version // 2), {STACK_LABEL: STACK})
+        return StackDeclaration(STACK, files=(password,), services=tuple(services))
+
+    def _build_spec(self, name: str, words: tuple[str, ...], mode: Any, **fields: Any) -> ServiceSpec:
+        command = ("work", *words)
+        image = f"{REGISTRY_IMAGE}.{words[0]}"
+        runtime = ContainerSpec(image, command) if self.story.feature(Containers) else ProcessSpec(command)
+        restart = RestartPolicy(RestartCondition.NONE) if name == MIGRATION else RestartPolicy(delay_s=0.5)
+        files = () if name == DATABASE else (FileReference(FileKind.SECRET, SECRET),)
+        return ServiceSpec(
+            name, TaskSpec(runtime, restart=restart, files=files), mode, labels={STACK_LABEL: STACK}, **fields
+        )
+
+    async def _wait_for_release(self) -> None:
+        with trio.move_on_after(END_S):
+            while self.store.stacks.get_running_release(STACK) is not None:
+                await trio.sleep(0.5)
+        if (release := self.store.stacks.get_running_release(STACK)) is not None:
+            self.world.checkers.fail(f"release {release.number} is still in phase {release.phase} after {END_S:g} s")
+
+    def _record_event(self, event: Event) -> None:
+        self._changes += event.kind not in BOOKKEEPING
+        if isinstance(release := event.after, Release):
+            self._changes_at_release.setdefault(release.message, self._changes)
+            if not release.is_running:
+                self.world.checkers.probe(f"release {release.kind} {release.result} in {release.phase}")
+
+    def restored(self) -> None:
+        self._changes += 1
