@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
-from swarm.model.stacks import Release, ReleaseKind, StackDeclaration, StackFile
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, Stack, StackDeclaration, StackFile, StepVerb
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.services.job_triggers import is_job
@@ -83,6 +83,24 @@ def build_restored_declaration(view: StoreView, target: Release) -> StackDeclara
             files.append(evolve(file, data=stored.data, number=LATEST_FILE_NUMBER))
     services = [_restore_spec(view, spec) for spec in snapshot.services]
     return evolve(snapshot, files=tuple(files), services=tuple(services))
+
+
+def limit_automatic_rollback(
+    view: StoreView, stack: Stack, release: Release, restored: StackDeclaration
+) -> StackDeclaration:
+    """Return the restored declaration without the services that the failed release must leave alone.
+
+    Before its rollout, a release undoes only its own steps, so it stops no running task even if an earlier failure has
+    left the stack in a mixed state. In no phase does it recreate a service that an operator has removed.
+    """
+    applied = [step for index in stack.applied if (step := release.changes[index]).kind == "service"]
+    removed = {step.name for step in applied if step.verb is StepVerb.REMOVE}
+    existing = {service.spec.name for service in view.stacks.list_services(stack.name)}
+    left_out = {spec.name for spec in restored.services} - existing - removed
+    if release.phase is not ReleasePhase.ROLLOUT:
+        left_out |= existing - {step.name for step in applied}
+    services = tuple([spec for spec in restored.services if spec.name not in left_out])
+    return evolve(restored, services=services, left_out=tuple(sorted(left_out)))
 
 
 def _restore_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

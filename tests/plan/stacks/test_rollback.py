@@ -318,3 +318,26 @@ def test_running_release_survives_a_snapshot() -> None:
     copy.restore(decode_objects(encode_objects(world.store.dump())), world.store.version)
     assert copy.dump() == world.store.dump() and copy.stacks.get_running_release("shop") == world.release
     assert copy.files.is_retained(copy.files.get_versions(FileKind.SECRET, "shop_pw")[0])
+
+
+def test_automatic_rollback_before_the_rollout_leaves_all_running_services_alone() -> None:
+    world = make_shop()
+    world.broken.add("worker:2")
+    world.ship(shop(2, password=b"two"), FailurePolicy.PAUSE)  # leaves web at version 2
+    world.broken.add("migrate:3")
+    before = {task.id for task in world.running("shop_web")}
+    release = world.ship(
+        evolve(shop(3, password=b"three"), services=shop(3).services[:3]), FailurePolicy.ROLLBACK, prune=True
+    )
+    assert (release.result, release.failed_service) == (ReleaseResult.ROLLED_BACK, "shop_migrate")
+    assert {task.id for task in world.running("shop_web")} == before
+    assert [step.name for step in release.rollback_steps] == ["shop_pw", "shop_migrate"]
+
+
+def test_automatic_rollback_does_not_recreate_a_service_that_an_operator_removed() -> None:
+    world = make_shop()
+    world.deploy(shop(2), FailurePolicy.ROLLBACK)
+    world.pass_time(60, until=lambda: "web:2" in world.images("web"))
+    world.remove("shop_web")
+    assert world.finish().result is ReleaseResult.ROLLED_BACK
+    assert world.store.get_service_by_name("shop_web") is None
