@@ -93,6 +93,7 @@ def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
         if (
             other is not None
             and other.created_at < step.created_at
+            and not other.is_run_waived  # a stack rollback ends the wait for a job without running it
             and not _was_ever_met(store, other.id, needed.condition)
         ):
             return f"{stopped} before its dependency {needed.service} was met"
