@@ -67,8 +67,10 @@ def test_every_service_flag_is_in_a_help_section() -> None:
 @pytest.mark.parametrize("path", [path for path, command in ALL.items() if not isinstance(command, click.Group)])
 def test_commands_that_print_objects_accept_format_and_quiet(path: str) -> None:
     silent = {"up", "join", "stop", "leave", "backup", "restore", "unit", "ui", "top", "unlock", "exec", "cp", "login"}
-    silent |= {"docker-socket", "port-forward"}
+    silent |= {"docker-socket", "port-forward", "run"}
     options = {option for param in ALL[path].params for option in param.opts}
+    if path == "swarm task rm":
+        return  # it prints only the IDs of the removed tasks
     if path in ("swarm context use", "swarm context rm"):
         return  # these affect only later commands and change no cluster object
     if path.split()[1] not in silent and path != "swarm config cat":
