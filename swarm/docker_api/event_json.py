@@ -19,8 +19,8 @@ from swarm.plan.cluster_events import ClusterEvent, EventSubject
 
 PAST_EVENTS_MAX = 256
 """The maximum number of past events that a client receives, as in Docker."""
-_ALERTING_SUBJECTS = (EventSubject.ALERT, EventSubject.WEBHOOK)
-"""The subjects of the alerting feature, which has no counterpart in Docker."""
+_OMITTED_SUBJECTS = (EventSubject.ALERT, EventSubject.WEBHOOK, EventSubject.RELEASE)
+"""The subjects that have no counterpart in Docker."""
 _SUBJECTS_WITH_DERIVED_IDS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
 """The subjects that are keyed by name in the store and have an ID only in the Docker API."""
 
@@ -67,7 +67,7 @@ class ApiEvent:
 def convert_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
     """Convert cluster events to Docker API events, omitting the kinds that Docker does not have."""
     for event in events:
-        if event.subject in _ALERTING_SUBJECTS:
+        if event.subject in _OMITTED_SUBJECTS:
             continue
         if event.subject not in (EventSubject.TASK, EventSubject.CLUSTER, EventSubject.JOB, EventSubject.VOLUME):
             has_derived_id = event.subject in _SUBJECTS_WITH_DERIVED_IDS

@@ -220,6 +220,8 @@ class Release:
     """The IDs of stack parts. While the release is running, they hold the objects that its steps need. Once it has
     succeeded, they are a snapshot of the whole stack, which a rollback can restore. Otherwise there are none.
     """
+    phase_at: Instant = NEVER
+    """The time at which the release entered its phase, or `NEVER` for the first one."""
 
     @property
     def id(self) -> str:

@@ -203,8 +203,8 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return max(status.applied_at, NEVER if last is None else last.at)
         case Service(updated_at=at) | Revision(created_at=at) | ClusterFile(created_at=at) | Network(created_at=at):
             return at
-        case Release(created_at=created_at, finished_at=at):
-            return max(at, created_at)
+        case Release(created_at=created_at, phase_at=phase_at, finished_at=at):
+            return max(at, phase_at, created_at)
         case Stack(created_at=at) | StackPart(created_at=at):
             return at
         case TaskFailure(at=at) | Volume(changed_at=at) | CsiVolume(created_at=at):

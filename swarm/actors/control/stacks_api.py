@@ -148,7 +148,7 @@ class StacksApi(OperatorApiActor):
 
     # --- large declarations ----------------------------------------------------------------------------------------
     @handles(api.UploadStackFragment)
-    def upload(self, request: api.UploadStackFragment, turn: Turn[str]) -> str:
+    def upload(self, request: api.UploadStackFragment, turn: Turn[api.StackUpload]) -> api.StackUpload:
         author, name = self._get_author(turn), request.declaration.name
         id = request.upload or self._manager.entropy.new()
         if not request.upload:
@@ -160,7 +160,7 @@ class StacksApi(OperatorApiActor):
                 raise SwarmError(ErrorCode.UNAVAILABLE, text)
             self._uploads[key] = _Upload(id)
             self.call_later(UPLOAD_TTL_S, self._drop_expired_uploads)
-        return self._extend_upload(author, id, request.declaration).id
+        return api.StackUpload(self._extend_upload(author, id, request.declaration).id)
 
     def _extend_upload(self, author: str, id: str, fragment: StackDeclaration) -> _Upload:
         key = f"{author} {fragment.name}"

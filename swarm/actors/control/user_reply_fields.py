@@ -103,7 +103,14 @@ from swarm.wire.messages.node import MemberView, NodeStatusView, TaskLogLine
 from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
 from swarm.wire.messages.roots import RootView, RotationView, UnrotatedNode
 from swarm.wire.messages.secrets import ConfigContent, FileConsumer, FileView, UpdateFileResult
-from swarm.wire.messages.stacks import DeployResult, ReleaseProgress, ReleaseView, StackProblem, StepProgress
+from swarm.wire.messages.stacks import (
+    DeployResult,
+    ReleaseProgress,
+    ReleaseView,
+    StackProblem,
+    StackUpload,
+    StepProgress,
+)
 from swarm.wire.messages.users import CreatedAccessToken, CredentialView, UserCertificate, UserView
 from swarm.wire.messages.volumes import DirectoryView, VolumeView
 
@@ -383,7 +390,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     Release: _build_field_rules(
         "stack number kind author created_at message phase result finished_at version failed_service failed_task "
-        "on_failure timeout_s restores",
+        "on_failure timeout_s restores phase_at",
         changes=_filter_steps,
         rollback_steps=_filter_steps,
         error=filter_text,
@@ -396,6 +403,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     DeployResult: _build_field_rules(
         "problems release restores unfinished", steps=_filter_steps, warnings=_filter_texts, notes=_filter_texts
     ),
+    StackUpload: _build_field_rules("id"),
     StackProblem: _build_field_rules("code", text=filter_text, hint=filter_text),
     ServiceProgress: _build_field_rules(
         "service_id mode desired running converged failed removed stopping failed_task can_return failed_job is_refused began_at",

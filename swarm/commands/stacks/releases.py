@@ -52,7 +52,7 @@ def send_deploy(context: Context, request: DeployStack) -> DeployResult | None:
     try:
         upload = ""
         for batch in batches:
-            upload = context.ask_or_raise(UploadStackFragment(batch, upload), DAEMON_REQUEST_TIMEOUT_S)
+            upload = context.ask_or_raise(UploadStackFragment(batch, upload), DAEMON_REQUEST_TIMEOUT_S).id
         return context.ask_or_raise(evolve(request, declaration=last, upload=upload), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if is_unsupported(error):
@@ -62,8 +62,8 @@ def send_deploy(context: Context, request: DeployStack) -> DeployResult | None:
 
 def is_unsupported(error: SwarmError) -> bool:
     """Return True if a request about releases failed because a node or manager runs an older version."""
-    # Older nodes report this only in the text.
-    is_unknown = error.code is ErrorCode.INVALID and error.text.startswith("unknown message 'stacks.")
+    # Older nodes report this only in the text, whose wording differs between their versions.
+    is_unknown = error.code is ErrorCode.INVALID and "message 'stacks." in error.text
     return is_unknown or (error.code is ErrorCode.PRECONDITION and "an older version of swarm" in error.text)
 
 

@@ -9,7 +9,7 @@ import typer
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context
 from swarm.commands.tree.options import GROUP_SETTINGS, build_wait_options, make_names_argument
-from swarm.commands.tree.stack import ComposeFiles, StackName
+from swarm.commands.tree.stack import ComposeFiles, EnvFiles, StackName
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -62,12 +62,16 @@ def add(
 
 @foresee.command("deploy")
 @pass_context
-def deploy(context: Context, name: StackName, file: ComposeFiles = None) -> None:
+def deploy(context: Context, name: StackName, file: ComposeFiles = None, env_file: EnvFiles = None) -> None:
     """Show what a stack's Compose file would change. Same as stack deploy --plan."""
     from swarm.commands.stacks import stack
 
     stack.deploy(
-        context, name, file or (), stack.DeployOptions(plan=True), build_wait_options(True, None, context.quiet)
+        context,
+        name,
+        file or (),
+        stack.DeployOptions(plan=True, env_files=tuple(env_file or ())),
+        build_wait_options(True, None, context.quiet),
     )
 
 

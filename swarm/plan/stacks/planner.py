@@ -244,7 +244,7 @@ def _advance_release(
             refusal = refusal or StepFailure(text, step.name if step.kind == "service" else "")
     # A step that is refused now may succeed once another step has freed a port or part of a quota.
     if status.failure is None and status.is_busy:
-        return _Outcome((_report_phase(stack, release, status),), status.recheck_at)
+        return _Outcome((_report_phase(stack, release, status, now),), status.recheck_at)
     if failure := status.failure or refusal or status.tolerated:
         return _Outcome(_fail(view, stack, ctx, failure))
     return _Outcome(_finish(view, stack, ctx))
@@ -277,7 +277,7 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int) -> 
     changes, _ = build_step_transaction(view, ctx, step)
     transaction = (
         *changes,
-        *_enter_phase(release, _get_step_phase(view, step)),
+        *_enter_phase(release, _get_step_phase(view, step), ctx.now),
         Update(evolve(stack, applied=(*stack.applied, index))),
     )
     if not changes:
@@ -297,15 +297,15 @@ def _get_step_phase(view: StoreView, step: ReleaseStep) -> ReleasePhase:
     return ReleasePhase.JOBS if is_harmless else ReleasePhase.ROLLOUT
 
 
-def _enter_phase(release: Release, phase: ReleasePhase) -> Transaction:
+def _enter_phase(release: Release, phase: ReleasePhase, now: Instant) -> Transaction:
     is_later = _PHASE_ORDER.index(phase) > _PHASE_ORDER.index(release.phase)
-    return (Update(evolve(release, phase=phase)),) if is_later else ()
+    return (Update(evolve(release, phase=phase, phase_at=now)),) if is_later else ()
 
 
-def _report_phase(stack: Stack, release: Release, status: ReleaseStatus) -> Transaction:
+def _report_phase(stack: Stack, release: Release, status: ReleaseStatus, now: Instant) -> Transaction:
     """Leave the PREPARE phase if the release has nothing to apply before it waits for an unchanged service."""
     stage = find_current_stage(release.steps, status.finished)
-    changes = _enter_phase(release, ReleasePhase.JOBS) if stage is StepStage.JOBS else ()
+    changes = _enter_phase(release, ReleasePhase.JOBS, now) if stage is StepStage.JOBS else ()
     return (*changes, Update(stack)) if changes else ()
 
 
@@ -351,7 +351,12 @@ def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Rel
     parts = history.build_step_parts(declaration, steps, ctx.now, ctx.ids)
     part_ids = tuple([part.id for part in parts])
     release = evolve(
-        ctx.release, phase=ReleasePhase.ROLLBACK, restores=target.number, rollback_steps=steps, parts=part_ids
+        ctx.release,
+        phase=ReleasePhase.ROLLBACK,
+        phase_at=ctx.now,
+        restores=target.number,
+        rollback_steps=steps,
+        parts=part_ids,
     )
     switch = (Update(release), *history.delete_parts(ctx.release.parts), Update(evolve(stack, applied=())))
     return history.stage_parts(parts, switch)

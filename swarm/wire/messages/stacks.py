@@ -43,10 +43,17 @@ class DeployStack(Request[DeployResult]):
     """The ID under which `UploadStackFragment` sent the rest of a large declaration."""
 
 
+@frozen
+class StackUpload:
+    """A large declaration that is being sent in fragments."""
+
+    id: str
+
+
 @wire_message("stacks.upload", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
-class UploadStackFragment(Request[str]):
-    """Send a fragment of a declaration that is too large for one request, and return the upload's ID.
+class UploadStackFragment(Request[StackUpload]):
+    """Send a fragment of a declaration that is too large for one request.
 
     The leader keeps the fragments in memory for a short time. Fails with NOT_FOUND if it no longer has the upload.
     """

@@ -42,10 +42,10 @@ def test_large_declaration_is_uploaded_in_fragments_and_staged() -> None:
         abandoned = await ask_as_admin(world, UploadStackFragment(batches[0]))
         await trio.sleep(UPLOAD_TTL_S + 1)
         with pytest.raises(SwarmError, match="was interrupted"):
-            await ask_as_admin(world, DeployStack(last, upload=abandoned))
+            await ask_as_admin(world, DeployStack(last, upload=abandoned.id))
         upload = ""
         for batch in batches:
-            upload = await ask_as_admin(world, UploadStackFragment(batch, upload))
+            upload = (await ask_as_admin(world, UploadStackFragment(batch, upload))).id
         assert len((await ask_as_admin(world, DeployStack(last, upload=upload))).steps) == 6
         await trio.sleep(15)
         assert await list_results(world) == [ReleaseResult.SUCCEEDED]

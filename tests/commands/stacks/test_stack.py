@@ -72,7 +72,7 @@ class Cluster(Context):
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         match request:
             case DeployStack() | RemoveStack():
-                raise SwarmError(ErrorCode.INVALID, "unknown message 'stacks.deploy' (this node runs swarm 0.1)")
+                raise SwarmError(ErrorCode.INVALID, "no message 'stacks.deploy' is known here (swarm 0.1.0)")
             case ListServices():
                 return tuple([ServiceView(it, 1, 1) for it in self.services.values()])
             case ListVolumes():
