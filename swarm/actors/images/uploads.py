@@ -58,6 +58,8 @@ IMPORT_TIMEOUT_S = 1800.0
 """Seconds that the receiving node may take to unpack an image and to compress its new layers."""
 LEADER_TIMEOUT_S = 40.0
 _REPEATABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED})
+LEADER_RETRY_DELAY_S = 0.5
+"""Seconds between attempts. A new leader refuses requests until its actors have started."""
 LEADER_ATTEMPTS_MAX = 3
 """The maximum number of attempts for a request to the leader. Both such requests can safely be repeated."""
 
@@ -167,6 +169,7 @@ class UploadRelay(Actor):
             except SwarmError as error:
                 if error.code not in _REPEATABLE_CODES:
                     raise
+            await trio.sleep(LEADER_RETRY_DELAY_S)
         return await leader.ask(request, timeout_s=LEADER_TIMEOUT_S)
 
     # --- other managers' requests ------------------------------------------------------------------------------------

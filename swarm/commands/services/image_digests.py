@@ -14,7 +14,13 @@ from enum import StrEnum
 from attrs import evolve
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    Context,
+    exit_with_error,
+    exit_with_usage_error,
+    fail,
+)
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH
 from swarm.model.image import (
     SHORT_DIGEST_LENGTH,
@@ -118,9 +124,11 @@ def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None
     """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
     image = get_container(spec).image
     try:
-        digest = context.ask_or_raise(LookUpImage(image, spec.name), LOOKUP_TIMEOUT_S)
-    except SwarmError:
-        return None  # An older leader does not know the request. Any lasting error also fails the write that follows.
+        digest = context.ask_or_raise(LookUpImage(image, spec.name), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        if error.code is not ErrorCode.INVALID:
+            fail(error)  # Continuing could deploy a registry's image in place of the cluster's.
+        return None  # An older leader does not know the request.
     if not digest:
         return None
     output.note(f"note: using the image {image} that was last pushed to the cluster ({digest[:SHORT_DIGEST_LENGTH]})")

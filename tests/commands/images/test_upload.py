@@ -86,6 +86,17 @@ def test_machine_without_the_build_deploys_the_pushed_image(monkeypatch: pytest.
 
 
 @pytest.mark.usefixtures("uploaded")
+def test_failed_lookup_does_not_fall_back_to_the_registry(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise SwarmError(ErrorCode.UNAVAILABLE, "no leader")
+
+    monkeypatch.setattr(archive, "find_local_image", lambda _: None)
+    monkeypatch.setattr(Login, "ask_or_raise", refuse)
+    with pytest.raises(SystemExit):
+        list_digests("services: {web: {image: shop/web}}", ResolveImagePolicy.ALWAYS, build=False)
+
+
+@pytest.mark.usefixtures("uploaded")
 def test_refused_name_is_a_warning_unless_it_was_just_built(capsys: pytest.CaptureFixture[str]) -> None:
     assert list_digests("services: {db: {image: redis}}", ResolveImagePolicy.ALWAYS, build=True) == [REGISTRY]
     assert "warning: this machine's image redis is not used" in capsys.readouterr().err
