@@ -20,6 +20,7 @@ from swarm.wire.messages.events import FollowEvents
 from tests.sim.test_networks import write
 
 WEB = ServiceSpec("web", TaskSpec(ProcessSpec(("serve",)), restart=RestartPolicy(delay_s=1.0)))
+ONCE = evolve(WEB.task, restart=RestartPolicy(RestartCondition.NONE))
 
 
 async def list_failures(world: World, *, with_output: bool = True) -> list[ClusterEvent]:
@@ -67,10 +68,31 @@ def test_nothing_is_recorded_while_a_manager_is_older() -> None:
         (node,) = world.checkers.store.nodes()
         older = evolve(node.description, version=TASK_FAILURES_VERSION - 1)
         await write(world, Update(evolve(node, description=older)))
-        once = evolve(WEB.task, restart=RestartPolicy(RestartCondition.NONE))
-        await world.ask("m1", CreateService(evolve(WEB, task=once)))
+        await world.ask("m1", CreateService(evolve(WEB, task=ONCE)))
         await trio.sleep(2)
         assert [event.output for event in await list_failures(world)] == [()]
         assert not world.checkers.store.failures.all()
 
     assert run_world("older", story).violations == []
+
+
+def test_output_survives_a_restore_and_recording_continues() -> None:
+    async def story(world: World) -> None:
+        world.script = lambda workload: TaskScript(runs_s=0.1, exit_code=1, out=(workload.spec.name,))
+        await world.boot(managers=1, workers=0)
+        await world.ask("m1", CreateService(evolve(WEB, task=ONCE)))
+        await trio.sleep(3)
+        await world.ask("m1", RemoveService("web"))
+        backup = await world.backup("m1")
+        await world.crash("m1")
+        world.replace("m1")
+        await world.restore("m1", backup)
+        world.start("m1")
+        await world.nodes["m1"].ready.wait()
+        await trio.sleep(3)
+        await world.ask("m1", CreateService(evolve(WEB, name="api", task=ONCE)))
+        await trio.sleep(3)
+        events = await list_failures(world)
+        assert [(event.name, event.output) for event in events] == [("web.1", ("web",)), ("api.1", ("api",))]
+
+    assert run_world("restore", story).violations == []
