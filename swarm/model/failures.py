@@ -29,7 +29,7 @@ class TaskFailure:
     output_note: str = ""
     """The reason why the output is missing or incomplete, if it is."""
     quiet_s: float | None = None
-    """The seconds since the service's previous recorded failure, or None if that one had another revision or exit code.
+    """The seconds since the service's previous record with the same revision and exit code, or None if there is none.
 
     It is stored because the previous record may be evicted.
     """

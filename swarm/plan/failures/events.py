@@ -13,7 +13,7 @@ from swarm.model.states import TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject, is_stopped_by_time_limit
-from swarm.plan.failures.retention import should_record
+from swarm.plan.failures.retention import RETENTION_DAYS, is_predecessor_evicted, should_record
 
 ERROR_CHARACTERS_MAX = 1_000
 
@@ -69,11 +69,34 @@ def is_record_expected(view: StoreView, event: ClusterEvent) -> bool:
     return task is not None and has_failed(task) and should_record(view, describe_failure(view, task))
 
 
-def attach_output(view: StoreView, events: Iterable[ClusterEvent]) -> Iterator[ClusterEvent]:
-    """Yield the events, adding the recorded output to those of failed tasks."""
+def attach_output(
+    view: StoreView, events: Iterable[ClusterEvent], *, is_recording: bool = True
+) -> Iterator[ClusterEvent]:
+    """Yield the events. Those of failed tasks get the recorded output, or a note that says why there is none.
+
+    `is_recording` is false while a manager is too old to store failures.
+    """
     for event in events:
-        failure = view.failures.find(event.id) if _is_failure_event(event) else None
-        yield event if failure is None else evolve(event, output=failure.output, output_note=failure.output_note)
+        if not _is_failure_event(event) or "oneOff" in event.attributes:
+            yield event
+        elif (failure := view.failures.find(event.id)) is None:
+            yield evolve(event, output_note=_explain_missing_record(view, TaskId(event.id), is_recording))
+        else:
+            # An event without a log index was rebuilt from its record. The events of evicted records are gone.
+            has_gap = not event.index and is_predecessor_evicted(view, failure)
+            notes = [failure.output_note, "similar failures before this one are no longer stored" if has_gap else ""]
+            yield evolve(event, output=failure.output, output_note="; ".join(filter(None, notes)))
+
+
+def _explain_missing_record(view: StoreView, task_id: TaskId, is_recording: bool) -> str:
+    reason = "is not stored with this event" if is_recording else "is not stored until all managers are upgraded"
+    if view.task(task_id) is not None:
+        return f"the output {reason}; run `swarm svc logs {task_id}` to see it"
+    if not is_recording:
+        return f"the output {reason}"
+    return (
+        f"the output is gone: it is kept for {RETENTION_DAYS} days, and for only some of a service's repeated failures"
+    )
 
 
 def add_recorded_failures(view: StoreView, events: list[ClusterEvent], since: Instant) -> list[ClusterEvent]:

@@ -24,7 +24,8 @@ OUTPUT_LINES_MAX = 30
 OUTPUT_BYTES_MAX = 4096
 """The maximum size of one record's output. With `CLUSTER_FAILURES_MAX`, it bounds the output in the store to 4 MB."""
 LINE_BYTES_MAX = 1024
-RETENTION_S = 7 * 86_400.0
+RETENTION_DAYS = 7
+RETENTION_S = RETENTION_DAYS * 86_400.0
 SERVICE_FAILURES_MAX = 20
 CLUSTER_FAILURES_MAX = 1_000
 PROTECTED_NEWEST_FAILURES = 3
@@ -47,6 +48,16 @@ def should_record(view: StoreView, failure: TaskFailure, pending: Iterable[TaskF
 
 def _has_same_cause(failure: TaskFailure, other: TaskFailure) -> bool:
     return (failure.revision, failure.exit_code) == (other.revision, other.exit_code)
+
+
+def is_predecessor_evicted(view: StoreView, failure: TaskFailure) -> bool:
+    """Return True if the previous record with the same revision and exit code has been evicted or has expired."""
+    if not failure.quiet_s:
+        return False
+    return not any(
+        _has_same_cause(other, failure) and failure.at - other.at == failure.quiet_s
+        for other in view.failures.list_for_service(failure.service_id)
+    )
 
 
 def truncate_output(lines: Sequence[bytes]) -> tuple[str, ...]:

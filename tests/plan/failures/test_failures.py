@@ -112,6 +112,28 @@ def test_record_restores_the_event_and_adds_the_output() -> None:
     assert restored == evolve(event, index=restored.index, output=("disk full",))
 
 
+def test_failure_without_a_record_says_why_it_has_no_output() -> None:
+    world = World("a")
+    events = collect_events(world)
+    world.broken.add("1")
+    world.create(spec())
+    world.run()
+    world.pass_time(HOUR)
+    deleted, *_, present = attach_output(world.store, events)
+    assert "repeated failures" in deleted.output_note
+    assert f"swarm svc logs {present.id}" in present.output_note
+    one_off = evolve(events[0], attributes={"oneOff": "true"})
+    assert list(attach_output(world.store, [one_off])) == [one_off]
+
+
+def test_restored_event_says_that_similar_failures_before_it_were_evicted() -> None:
+    world = World()
+    record(world, *[make_failure(100 * step) for step in range(1, 41)])
+    events = list(attach_output(world.store, add_recorded_failures(world.store, [], NEVER)))
+    assert [event.at for event in events[:2]] == [100, 2200]
+    assert [event.at for event in events if event.output_note] == [2200]
+
+
 def test_task_stopped_by_the_time_limit_counts_as_failed() -> None:
     world = start_limited_run()
     events = collect_events(world)

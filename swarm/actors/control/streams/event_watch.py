@@ -13,7 +13,7 @@ from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.model.store.view import StoreView
 from swarm.model.versions import TASK_FAILURES_VERSION
-from swarm.plan.cluster_events import EVENT_KINDS, ClusterEvent
+from swarm.plan.cluster_events import EVENT_KINDS, ClusterEvent, EventAction
 from swarm.plan.failures.events import add_recorded_failures, attach_output, is_record_expected
 from swarm.plan.journal import START_POSITION, EventPosition, Journal, get_event_position
 from swarm.plan.requests.transactions import list_older_managers
@@ -69,13 +69,15 @@ async def follow_events(
 
 async def _add_output(view: StoreView, batch: EventBatch, clock: Clock) -> EventBatch:
     """Return the batch with the output of its failed tasks, waiting briefly for output that is still being read."""
-    awaited = [event for event in batch.events if clock.now() - event.at < OUTPUT_WAIT_S]
+    if not any(event.action == EventAction.FAIL for event in batch.events):
+        return batch
+    is_recording = not list_older_managers(view, TASK_FAILURES_VERSION)
+    awaited = [event for event in batch.events if is_recording and clock.now() - event.at < OUTPUT_WAIT_S]
     with trio.move_on_after(OUTPUT_WAIT_S):
-        while awaited := [event for event in awaited if is_record_expected(view, event)]:
-            if list_older_managers(view, TASK_FAILURES_VERSION):
-                break
+        # Polling is brief and bounded, and is simpler than a second store subscription for each reader.
+        while awaited := [event for event in awaited if is_record_expected(view, event)]:  # noqa: ASYNC110
             await trio.sleep(OUTPUT_POLL_INTERVAL_S)
-    return evolve(batch, events=tuple(attach_output(view, batch.events)))
+    return evolve(batch, events=tuple(attach_output(view, batch.events, is_recording=is_recording)))
 
 
 async def stream_new_events(

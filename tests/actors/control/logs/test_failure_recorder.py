@@ -70,7 +70,8 @@ def test_nothing_is_recorded_while_a_manager_is_older() -> None:
         await write(world, Update(evolve(node, description=older)))
         await world.ask("m1", CreateService(evolve(WEB, task=ONCE)))
         await trio.sleep(2)
-        assert [event.output for event in await list_failures(world)] == [()]
+        (event,) = await list_failures(world)
+        assert not event.output and "until all managers are upgraded" in event.output_note
         assert not world.checkers.store.failures.all()
 
     assert run_world("older", story).violations == []
