@@ -55,10 +55,12 @@ def _wait_for_run(context: Context, service: Service, run_number: int, wait: Wai
     and after every event for the job.
     """
     name = service.spec.name
+    # Waiting for the output of other services' failed tasks would only delay the job's events.
+    request = FollowEvents(after_index=service.version, with_output=False)
     while True:
         has_news = True
         try:
-            for seen in context.stream(FollowEvents(after_index=service.version), timeout_s=wait.get_remaining_s()):
+            for seen in context.stream(request, timeout_s=wait.get_remaining_s()):
                 has_news |= any(event.subject == EventSubject.JOB and event.id == service.id for event in seen.events)
                 if has_news and (run := _find_finished_run(context, service, run_number)) is not None:
                     return run
