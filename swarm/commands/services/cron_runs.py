@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
@@ -123,21 +123,39 @@ def _format_run_note(run: JobRun, node_names: Mapping[str, str]) -> str:
     return f"{run.note} ({run.times} times)" if run.times > 1 else run.note
 
 
-def find_run_tasks(context: Context, name_or_id: str, run_number: int) -> tuple[TaskId, ...]:
-    """Return the IDs of a job run's tasks, so that their logs can be read. Exit with an error if none of the tasks
-    still exists.
+def make_run_filter(context: Context, name_or_id: str, run_number: int) -> Callable[[TaskId], bool]:
+    """Return a function that tells whether a task belongs to a job run. Exit with an error if the run has no output left.
+
+    Older leaders send the logs of all runs, so the client must filter them too.
     """
-    views = context.ask(ListTasks(service=name_or_id, all=True))
-    task_ids = tuple([view.task.id for view in views if view.task.job_iteration == run_number - 1])
-    if task_ids:
-        return task_ids
+    iterations = _fetch_task_iterations(context, name_or_id)
+    if run_number - 1 not in iterations.values():
+        _require_open_run(context, name_or_id, run_number)
+
+    def is_in_run(task_id: TaskId) -> bool:
+        if task_id not in iterations:  # the task was created after the last lookup
+            iterations.update(_fetch_task_iterations(context, name_or_id))
+        # A task that has already been deleted again gets the benefit of the doubt.
+        return iterations.setdefault(task_id, run_number - 1) == run_number - 1
+
+    return is_in_run
+
+
+def _fetch_task_iterations(context: Context, name_or_id: str) -> dict[TaskId, int | None]:
+    return {view.task.id: view.task.job_iteration for view in context.ask(ListTasks(service=name_or_id, all=True))}
+
+
+def _require_open_run(context: Context, name_or_id: str, run_number: int) -> None:
+    """Exit with an error unless this run, which has no tasks, is in progress and may still get some."""
     job = context.ask(GetService(name_or_id)).service
     name = job.spec.name
     hint = f"use `swarm svc runs {name}` to list the recent runs"
     run = next((run for run in job.runs if run.number and run.number == run_number), None)
+    if run is not None and run.is_open:
+        return
     if run is not None and run.state is RunState.FAILED:
         command = f"swarm events --since {int(run.started_at)} --until 0s --filter service={name} --filter action=fail"
         hint = f"the output was deleted with the tasks; run `{command}` to see the last lines of those that failed"
-    elif run is not None and not run.is_open:
+    elif run is not None:
         hint = "the output was deleted with the tasks; `swarm cluster update --task-history-limit N` keeps more runs"
-    return exit_with_error(f"no tasks remain from run {run_number} of {name_or_id}", hint=hint)
+    exit_with_error(f"no tasks remain from run {run_number} of {name_or_id}", hint=hint)

@@ -18,7 +18,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
 from swarm.commands.common.parse import parse_duration_s
 from swarm.commands.common.progress import STREAM_HEALTHY_AFTER_S
-from swarm.commands.services.cron_runs import find_run_tasks
+from swarm.commands.services.cron_runs import make_run_filter
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
@@ -71,16 +71,15 @@ def show_logs(context: Context, query: LogsQuery, now: float) -> None:
         is_stack=query.is_stack,
         text=query.text,
         notes_deletions=True,
+        run=query.run or 0,
     )
-    if query.run is not None:
-        request = evolve(request, task_ids=find_run_tasks(context, query.who, query.run))
-    run_tasks = frozenset(request.task_ids)
+    is_in_run = None if query.run is None else make_run_filter(context, query.who, query.run)
     stamps = TimestampFormatter()
     try:
         for item in map(
             partial(_filter_lines, query.text), follow_logs(context, request, idle=output.exit_if_reader_gone)
         ):
-            if item is None or (run_tasks and item.line is not None and item.line.task_id not in run_tasks):
+            if item is None or (is_in_run and item.line is not None and not is_in_run(item.line.task_id)):
                 continue
             if context.json:
                 output.write("".join(format_json_lines(item)))

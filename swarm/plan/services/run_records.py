@@ -23,6 +23,12 @@ def record_current_run(view: StoreView, service: Service, now: Instant) -> Servi
     return replace_runs(service, [*service.runs, run])
 
 
+def has_run_ended(job: Service, number: int) -> bool:
+    """Return True if the run has ended. A run without a record is either too old to have one, or has only just started."""
+    run = next((run for run in job.runs if run.number == number), None)
+    return number <= job.job_iteration if run is None else not run.is_open
+
+
 def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
     """Return the service with all open runs marked as stopped. The `jobs` planner then stops their tasks."""
     runs = [

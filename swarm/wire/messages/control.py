@@ -396,7 +396,7 @@ class FollowLogs(Subscribe[LogItem]):
     """Stream the logs of a task, service or stack: existing output in time order, then live output. Gaps are marked by
     a note.
 
-    Following stops when the service or stack is removed.
+    Following stops when the service or stack is removed, or when the requested job run has ended.
     """
 
     who: str
@@ -420,6 +420,8 @@ class FollowLogs(Subscribe[LogItem]):
     """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
     notes_deletions: bool = False
     """Whether to begin with a note if some of the requested output was deleted together with old tasks."""
+    run: int = 0
+    """The number of the job run to include, or 0. It overrides `task_ids`, because a run in progress gains tasks."""
 
 
 add_released_names(__name__)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
+from attrs import evolve
 
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services import cron_runs, services
-from swarm.model.ids import ServiceId
+from swarm.model.cron.runs import JobRun, RunState
+from swarm.model.ids import ServiceId, TaskId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
 from swarm.wire.messages.control import CreateService, GetService, ServiceView, ServiceWriteResult
@@ -46,3 +49,19 @@ def test_dry_run_of_service_without_tasks_says_it_would_be_created(
 ) -> None:
     services.create(Daemon("unused"), {"name": "backup", **flags}, ["true"], True, WaitOptions())
     assert capsys.readouterr().out == f"backup would be created; {when}\n"
+
+
+def test_run_filter_accepts_tasks_that_the_run_gets_later(capsys: pytest.CaptureFixture[str]) -> None:
+    job, iterations = evolve(WEB, runs=(JobRun(1, RunState.FAILED), JobRun(3))), {"old": 1}
+
+    def ask(request: object) -> object:
+        tasks = [SimpleNamespace(task=SimpleNamespace(id=id, job_iteration=value)) for id, value in iterations.items()]
+        return ServiceView(job, 0, 0) if isinstance(request, GetService) else tasks
+
+    context = cast("Context", SimpleNamespace(ask=ask))
+    is_in_run = cron_runs.make_run_filter(context, "web", 3)
+    iterations.update(retry=2, later=3)
+    assert [is_in_run(TaskId(id)) for id in iterations] == [False, True, False]
+    with pytest.raises(SystemExit):
+        cron_runs.make_run_filter(context, "web", 1)
+    assert "swarm events --since" in capsys.readouterr().err

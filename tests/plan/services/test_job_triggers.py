@@ -28,6 +28,7 @@ from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.requests.services import create_service, update_service
 from swarm.plan.services import revise
 from swarm.plan.services.job_triggers import does_update_start_run
+from swarm.plan.services.run_records import has_run_ended
 from swarm.testing.checks.jobs import JobRules
 from tests.plan.cron.test_runs import HOUR, HOURLY, make_job_spec, states, world_with_job
 from tests.plan.world import CountingIds, World, service_progress
@@ -209,3 +210,8 @@ def test_removing_a_schedule_needs_managers_that_keep_the_job_dormant() -> None:
     job = world.service()
     removal = update_service(world.store, job.id, job.version, make_job_spec(None), NodeId("m"), world.now)
     assert compute_transaction_version(removal) == DORMANT_JOBS_VERSION
+
+
+def test_run_without_a_record_has_ended_only_if_a_later_one_has_started() -> None:
+    job = evolve(world_with_job().service(), job_iteration=3, runs=(JobRun(2, RunState.FAILED), JobRun(3)))
+    assert [has_run_ended(job, number) for number in (1, 2, 3, 4)] == [True, True, False, False]

@@ -36,6 +36,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.failures.missing_logs import describe_deleted_output, suggest_recorded_output
 from swarm.plan.progress.progress import ITEMS_PER_SLICE, list_tasks_in_slices
 from swarm.plan.requests.lookup import find_service, find_task
+from swarm.plan.services.run_records import has_run_ended
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Ref, Sink
@@ -76,7 +77,9 @@ class _LogTarget:
     task_id: TaskId | None
     stack: str = ""
     only: frozenset[TaskId] = frozenset()
-    """The tasks of the service to which the subscription is restricted, such as those of one job run. Empty for all."""
+    """The tasks of the service to which the subscription is restricted. Empty for all."""
+    run: int = 0
+    """The number of the job run to which the subscription is restricted, or 0."""
     asked: set[TaskId] = field(factory=set)
     over: trio.Event = field(factory=trio.Event)
     """An event that is set when the log readers should stop waiting for unreachable nodes to return."""
@@ -96,7 +99,7 @@ class _LogTarget:
         """Return True if the task belongs to the subscription, has started on a node, and is not being read yet."""
         if task.id in self.asked or not task.node_id or task.status.state < TaskState.STARTING:
             return False
-        if self.only and task.id not in self.only:
+        if (self.only and task.id not in self.only) or (self.run and task.job_iteration != self.run - 1):
             return False
         if task.one_off is not None:  # its output goes only to its client
             return False
@@ -109,12 +112,14 @@ class _LogTarget:
         """Return True if no more tasks can appear for this subscription."""
         if ids := self.only if self.task_id is None else (self.task_id,):
             return all(task is None or task.status.state.is_terminal for task in map(view.task, ids))
+        if self.run and self.service_id is not None and (job := view.service(self.service_id)) is not None:
+            return has_run_ended(job, self.run)
         return next(self._iter_service_ids(view), None) is None
 
     def describe_deleted_output(self, view: StoreView, request: FollowLogs) -> list[str]:
         """Return a note for each service that has lost some of the requested output."""
         is_search = bool(request.text)
-        if self.only or (request.tail is not None and request.since is None and not is_search):
+        if self.only or self.run or (request.tail is not None and request.since is None and not is_search):
             return []
         services = filter(None, map(view.service, self._iter_service_ids(view)))
         notes = (describe_deleted_output(view, service, request.since, is_search=is_search) for service in services)
@@ -388,7 +393,8 @@ def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
             )
         return target
     try:
-        return _LogTarget(find_service(view, name_or_id).id, None, only=frozenset(request.task_ids))
+        only = frozenset(() if request.run else request.task_ids)
+        return _LogTarget(find_service(view, name_or_id).id, None, only=only, run=request.run)
     except SwarmError as not_a_service:
         if not_a_service.code is not ErrorCode.NOT_FOUND:
             raise

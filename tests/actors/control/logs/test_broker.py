@@ -14,6 +14,7 @@ from swarm.actors.control.logs.relay import LogRelay
 from swarm.actors.store.messages import ReadBarrier
 from swarm.executors.base import Stream
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
+from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
@@ -420,3 +421,25 @@ async def test_only_the_requested_tasks_are_read(follow: bool, autojump_clock: t
             async with ref.stream(FollowLogs("web", follow=follow, task_ids=(TaskId("t2"),)), window=16) as inlet:
                 (note,) = [item.note async for item in inlet]
     assert "web.2.t2" in note
+
+
+async def test_following_a_run_includes_later_tasks_and_ends_with_the_run(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """Regression test: following ended with the run's first tasks, and so missed retries and later completions."""
+    async with open_broker_and_store() as (ref, store, _):
+
+        async def commit(state: RunState, *tasks: Task) -> None:
+            job = (await store.ask(ReadBarrier(), timeout_s=5)).service(WEB.id)
+            changes = (Update(evolve(job, runs=(JobRun(2, state),))), *map(Create, tasks))
+            assert await store.ask(CommitExternalTransaction(changes), timeout_s=5) is None
+
+        first, retry = (evolve(task(number, "a", TaskState.FAILED), job_iteration=1) for number in (4, 5))
+        await commit(RunState.RUNNING, first)
+        with trio.fail_after(60):
+            async with ref.stream(FollowLogs("web", follow=True, task_ids=(first.id,), run=2), window=16) as inlet:
+                assert "web.4.t4" in (await inlet.receive()).note
+                await commit(RunState.RUNNING, retry, evolve(task(6, "b"), job_iteration=2))
+                assert "web.5.t5" in (await inlet.receive()).note
+                await commit(RunState.FAILED)
+                assert [item async for item in inlet] == []
