@@ -106,7 +106,12 @@ def convert_cronjob_update(spec: ServiceSpec, stored: ServiceSpec) -> tuple[Serv
     # `docker stack deploy` sends the file's mode again, which is usually replicated with zero replicas.
     spec = evolve(spec, mode=compute_scheduled_mode(spec.mode, spec.labels), update=None, rollback=None)
     if new == old:
-        return spec, ""
+        # The job was created by an earlier release, or a user has removed its schedule. Neither asked for new runs.
+        note = (
+            f"the labels {CRONJOB_LABEL_PREFIX}* have no effect, because they are unchanged and the job has no schedule: "
+            f"set one with `swarm svc update {spec.name} --schedule`"
+        )
+        return spec, note if new is not None and stored.schedule is None else ""
     if new is None:
         return evolve(spec, schedule=None), "the job's schedule is removed"
     converted, note = convert_cronjob_service(spec)

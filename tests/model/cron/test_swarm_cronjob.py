@@ -51,3 +51,8 @@ def test_disabled_labels_remove_the_schedule_and_can_be_deployed_again() -> None
 def test_labels_on_a_service_that_is_not_a_job_cause_a_warning() -> None:
     spec, note = redeploy(SENT)
     assert spec == SENT and "no effect" in note
+
+
+def test_unchanged_labels_on_a_job_without_a_schedule_cause_a_warning() -> None:
+    spec, note = redeploy(evolve(STORED, schedule=None))
+    assert spec.schedule is None and "swarm svc update dump --schedule" in note
