@@ -424,3 +424,17 @@ def test_jobs_run_only_for_deploys_and_any_history_ends_in_a_working_stack(actio
         ["worker:1"],
         b"one",
     )
+
+
+def test_migration_that_exceeds_its_time_limit_fails_the_release_and_is_retried() -> None:
+    world = make_shop()
+    before, (db, migrate, *others) = world.running_ids(), shop(2).services
+    limited = evolve(shop(2), services=(db, evolve(migrate, time_limit_s=60.0), *others))
+    world.lasting = True
+    world.deploy(limited)
+    world.pass_time(120)
+    assert world.release.result is ReleaseResult.FAILED and "time limit" in world.release.error
+    assert world.release.failed_task and world.running_ids() == before
+    world.lasting = False
+    assert world.ship(limited).result is ReleaseResult.SUCCEEDED
+    assert world.runs() == ["migrate:1", "migrate:2", "migrate:2"]
