@@ -405,7 +405,7 @@ class FollowLogs(Subscribe[LogItem]):
     tail: int | None = None
     since: Instant | None = None
     task_ids: tuple[TaskId, ...] = field(factory=tuple)
-    """The tasks of the service to include, or empty for all. Older leaders ignore it, so the reader filters again."""
+    """The tasks of the service to include, or empty for all. Clients of earlier releases select a job run this way."""
     joined: bool = False
     """Whether the caller accepts batched log lines: one item may hold several lines, or a fragment of a long line. See
     `executors.base.LogLine`.
@@ -421,7 +421,7 @@ class FollowLogs(Subscribe[LogItem]):
     notes_deletions: bool = False
     """Whether to begin with a note if some of the requested output was deleted together with old tasks."""
     run: int = 0
-    """The number of the job run to include, or 0. It overrides `task_ids`, because a run in progress gains tasks."""
+    """The number of the job run to include, or 0. It overrides `task_ids`. Older leaders ignore both."""
 
 
 add_released_names(__name__)
