@@ -79,6 +79,18 @@ def equals_ignoring_registry_auth(spec: ServiceSpec, other: ServiceSpec) -> bool
     return evolve(spec, task=strip_registry_auth(spec.task)) == evolve(other, task=strip_registry_auth(other.task))
 
 
+def force_redeployed_job(service: Service, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec, forced if only its registry credentials are new and an identical spec would run the job.
+
+    `docker stack deploy` reruns the jobs of an unchanged file, whether or not the registry token was renewed meanwhile.
+    """
+    stored = service.spec
+    has_only_new_credentials = spec != stored and equals_ignoring_registry_auth(spec, stored)
+    if has_only_new_credentials and does_update_start_run(stored, stored, is_dormant=_is_awaiting_manual_run(service)):
+        return evolve(spec, task=evolve(spec.task, force_update=spec.task.force_update + 1))
+    return spec
+
+
 def _is_update_unfinished(view: StoreView, service: Service) -> bool:
     """Return True if the service's update is in progress, paused or not started.
 

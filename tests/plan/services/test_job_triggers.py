@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve, fields
 
 from swarm.model.cron.runs import RUN_HISTORY_MAX, JobRun, RunState
-from swarm.model.ids import NodeId
+from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import (
     Confinement,
     ContainerSpec,
@@ -19,6 +19,7 @@ from swarm.model.specs import (
     ReplicatedJob,
     ServiceMode,
     ServiceSpec,
+    TaskSpec,
     UpdateConfig,
 )
 from swarm.model.states import EndpointMode, TaskState
@@ -215,3 +216,21 @@ def test_removing_a_schedule_needs_managers_that_keep_the_job_dormant() -> None:
 def test_run_without_a_record_has_ended_only_if_a_later_one_has_started() -> None:
     job = evolve(world_with_job().service(), job_iteration=3, runs=(JobRun(2, RunState.FAILED), JobRun(3)))
     assert [has_run_ended(job, number) for number in (1, 2, 3, 4)] == [True, True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "is_dormant", "state", "is_forced"),
+    [
+        (None, False, RunState.COMPLETED, True),
+        (None, True, RunState.FAILED, True),  # the run exceeded its time limit
+        (None, True, RunState.COMPLETED, False),  # the schedule was removed
+        (HOURLY, False, RunState.FAILED, False),
+    ],
+)
+def test_docker_redeploy_with_a_renewed_token_runs_a_job_like_an_identical_one(
+    schedule: CronSchedule | None, is_dormant: bool, state: RunState, is_forced: bool
+) -> None:
+    job = world_with_job(schedule).service()
+    old, new = (evolve(job.spec, task=TaskSpec(ContainerSpec("app", registry_auth=auth))) for auth in "ab")
+    job = evolve(job, spec=old, is_dormant=is_dormant, runs=(JobRun(1, state, ended_at=Instant(job.updated_at + 1)),))
+    assert revise.force_redeployed_job(job, new) == (force(new) if is_forced else new)

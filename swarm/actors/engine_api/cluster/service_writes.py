@@ -30,7 +30,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
 from swarm.model.versions import ACCESS_CONTROL_VERSION
 from swarm.plan.requests.transactions import list_older_managers
-from swarm.plan.services.revise import equals_ignoring_registry_auth, is_job
+from swarm.plan.services.revise import force_redeployed_job
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService, RollbackService, UpdateService
 
@@ -118,8 +118,7 @@ class ServiceWriteHandlers(ClusterHandlers):
             assert former is not None, "the service must exist in the store, since it is visible to the user"
             history = [revision.spec for revision in stored.revisions_of(service.id)]
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
-        if not service.is_dormant:
-            spec = _force_redeployed_job(service.spec, spec)
+        spec = force_redeployed_job(service, spec)
         written = await self._cluster.ask(UpdateService(service.id, service.version, spec))
         return json_response({"Warnings": [*filter(None, [note]), *written.warnings] or None})
 
@@ -128,16 +127,6 @@ class ServiceWriteHandlers(ClusterHandlers):
         service = (await self._load_index()).find_service(request.parameters["id"])
         await self._cluster.ask(RemoveService(service.id))
         return Response()
-
-
-def _force_redeployed_job(stored: ServiceSpec, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec, forced if it is that of an unscheduled job and only its registry credentials are new.
-
-    `docker stack deploy` reruns the jobs of an unchanged file, whether or not the registry token was renewed meanwhile.
-    """
-    if not is_job(spec) or spec.schedule or spec == stored or not equals_ignoring_registry_auth(spec, stored):
-        return spec
-    return evolve(spec, task=evolve(spec.task, force_update=spec.task.force_update + 1))
 
 
 def _can_leader_restore_hidden_fields(view: StoreView) -> bool:
