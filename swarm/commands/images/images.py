@@ -64,7 +64,7 @@ def _share_image(context: Context, name: str) -> str:
     """Make a local image available to the nodes, and return its digest. From a login, the image is uploaded."""
     if not uses_login(context):
         return offer_image(context, name, print_note=False).digest
-    from swarm.commands.images.upload import require_local_image, upload_image  # Slow: loads the Docker client.
+    from swarm.commands.services.image_upload import require_local_image, upload_image  # Slow: loads the Docker client.
 
     with exit_on_error():
         return upload_image(context, require_local_image(name))

@@ -173,18 +173,18 @@ def _pin_uploaded_image(
 ) -> ServiceSpec | None:
     """Implement `pin_local_image` for a login, by uploading the image from this machine's engine."""
     # Imported here because loading the Docker client is slow, and most commands do not need it.
-    from swarm.commands.images import archive, upload
+    from swarm.commands.services import image_archive, image_upload
     from swarm.executors.base import ExecutorError
 
     name = get_container(spec).image
     try:
-        image = upload.require_local_image(name) if is_local_image else archive.find_local_image(name)
+        image = image_upload.require_local_image(name) if is_local_image else image_archive.find_local_image(name)
     except ExecutorError:
         return None  # This machine has no engine.
     if image is None or not (is_local_image or _is_local_build(spec, image.origin, unresponsive_registries)):
         return None
     try:
-        digest = upload.check_upload(context, image) if plan_only else upload.upload_image(context, image)
+        digest = image_upload.check_upload(context, image) if plan_only else image_upload.upload_image(context, image)
     except SwarmError as error:
         # The name is not the user's, or the cluster accepts no uploads. The nodes may well have an image of that name,
         # but if the name says that it is this stack's build, running another image would be a surprise.

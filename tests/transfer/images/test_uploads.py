@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.commands.images.archive import LocalImage, export_image, find_local_image
+from swarm.commands.services.image_archive import LocalImage, export_image, find_local_image
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
 from swarm.model.specs import Platform, SharedName

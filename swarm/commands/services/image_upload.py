@@ -12,7 +12,7 @@ from attrs import evolve
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.common.progress import ProgressDisplay
-from swarm.commands.images.archive import ImageArchive, LocalImage, export_image, find_local_image
+from swarm.commands.services.image_archive import ImageArchive, LocalImage, export_image, find_local_image
 from swarm.executors.base import ExecutorError
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
 from swarm.runtime.errors import ErrorCode, SwarmError

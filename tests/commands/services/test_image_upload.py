@@ -14,8 +14,9 @@ from attrs import evolve
 from swarm.commands.common.context import Context
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
-from swarm.commands.images import archive, upload
-from swarm.commands.images.archive import ImageArchive, LocalImage
+from swarm.commands.services import image_archive as archive
+from swarm.commands.services import image_upload as upload
+from swarm.commands.services.image_archive import ImageArchive, LocalImage
 from swarm.commands.services.image_digests import PLANNED_DIGEST, get_container
 from swarm.commands.services.spec import build_updated_spec
 from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
