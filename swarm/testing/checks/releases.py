@@ -43,7 +43,7 @@ class ReleaseRules:
     """The record of each stack's newest release. A release that a restored backup contains has none."""
     _restored_jobs: dict[ServiceId, tuple[int, int]] = field(factory=dict)
     """The revision and iteration of each job that a rollback has written."""
-    _completed: set[tuple[ServiceId, int]] = field(factory=set)
+    _completed: set[tuple[ServiceId, int | None]] = field(factory=set)
     """The job iterations in which a task has completed."""
 
     def reset_after_restore(self) -> None:
