@@ -8,6 +8,10 @@ from typing import TypeAlias, TypeVar
 T = TypeVar("T")
 Slices: TypeAlias = Generator[None, None, T]
 """A generator that does one slice of work per `next` call and returns its result through `StopIteration`."""
+ITEMS_PER_SLICE = 500
+"""The number of objects to copy, or slots to compare, before yielding to the event loop. That much work takes a few
+milliseconds.
+"""
 
 
 def run_to_completion(work: Slices[T]) -> T:

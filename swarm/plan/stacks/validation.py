@@ -41,7 +41,7 @@ from swarm.plan.stacks.inventory import Inventory, read_inventory
 from swarm.plan.stacks.reports import DeployResult, StackProblem
 from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
 from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
-from swarm.plan.what_if.service_preview import build_store_copy
+from swarm.plan.store_copy import build_store_copy
 
 RELEASE_BYTES_MAX = ENTRY_BYTES_MAX // 4
 """The maximum encoded size of a new release. Its entry must also fit the release that it supersedes, or its own rollback."""

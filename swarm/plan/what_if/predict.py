@@ -32,6 +32,7 @@ from swarm.plan.nodes.liveness import (
 from swarm.plan.planners import PLANNERS
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.local_state import list_untracked_state
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.plan.what_if.results import (
@@ -41,7 +42,6 @@ from swarm.plan.what_if.results import (
     PredictedVolumeMove,
     WhatIfResult,
 )
-from swarm.plan.what_if.service_preview import build_store_copy
 from swarm.plan.what_if.simulated_agents import SimulatedAgents
 
 SIMULATION_ROUNDS_MAX = 2_000

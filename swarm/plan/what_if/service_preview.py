@@ -11,7 +11,6 @@ computed it without yielding would lose its followers.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 from math import ceil
 
 from attrs import evolve, frozen
@@ -23,15 +22,15 @@ from swarm.model.specs import ServiceSpec, UpdateConfig
 from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.store import Store
-from swarm.model.store.tables import StoreTables
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.context import shorten_id
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import revise_service
-from swarm.plan.slices import Slices
+from swarm.plan.slices import ITEMS_PER_SLICE, Slices
 from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.store_copy import build_store_copy
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.plan.what_if.simulated_agents import SimulatedAgents
 
@@ -40,10 +39,6 @@ PREVIEW_UPDATE_STEPS_MAX = 100
 SIMULATION_ROUNDS_MAX = 2_000
 """The maximum number of simulation rounds. Each round places tasks, updates their states and advances time. One step of
 a rolling update takes about ten rounds.
-"""
-ITEMS_PER_SLICE = 500
-"""The number of objects to copy, or slots to compare, before yielding to the event loop. That much work takes a few
-milliseconds.
 """
 
 KEEP_VERB = "keep"
@@ -83,16 +78,6 @@ def preview_service_change(
 # --- the simulation ------------------------------------------------------------------------------------------------
 PREVIEW_PLANNERS = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, StartOrderPlanner)
 """The planners that decide which tasks run and where."""
-
-
-def build_store_copy(objects: Iterable[StoreObject], version: Version) -> Slices[Store]:
-    """Build a separate store from a dump of objects, in slices."""
-    store, tables, remaining = Store(), StoreTables(), iter(objects)
-    while piece := list(islice(remaining, ITEMS_PER_SLICE)):
-        tables.load(piece)
-        yield
-    store.replace(tables, version)
-    return store
 
 
 def _apply_spec(dry_run: DryRun, existing_service: Service | None, spec: ServiceSpec, ids: IdGenerator) -> ServiceId:
