@@ -13,7 +13,7 @@ from attrs import frozen
 
 from swarm.model.alerts import AlertKind
 from swarm.model.cron.runs import JobRun, RunState
-from swarm.model.ids import Instant, NodeId, ServiceId
+from swarm.model.ids import NEVER, Instant, NodeId, ServiceId
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global, Replicated
@@ -27,8 +27,12 @@ from swarm.plan.volumes.explain import format_span
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
 
-NODE_GRACE_S = 15.0
-"""Seconds for which a node must be DOWN. They come on top of the missed heartbeats that made it DOWN."""
+NODE_GRACE_S = 20.0
+"""Seconds for which a DOWN node must have been unreachable, including the time for which it was DISCONNECTED."""
+DISCONNECTED_GRACE_S = 120.0
+"""Seconds after which a DISCONNECTED node is reported. Such a node is normally marked DOWN much earlier, but each new
+leader restarts that deadline.
+"""
 SERVICE_GRACE_S = 60.0
 """Seconds for which a service must lack a running task. A restart or a stop-first update takes less."""
 SERVICE_STARTUP_GRACE_S = 600.0
@@ -58,6 +62,8 @@ class Problem:
     """The revision of the object's spec. The grace period starts over when it changes."""
     occurrence: int = 0
     """See `Alert.occurrence`."""
+    since: Instant | None = None
+    """The start of the problem as estimated from the store, or None. A new leader counts the grace period from it."""
 
 
 @frozen
@@ -70,6 +76,8 @@ class Healthy:
     """Whether a running grace period continues during `hold_s`. The brief uptimes of a crash loop must not reset it."""
     expires_at: Instant | None = None
     """The time at which the result may change even if the store does not."""
+    since: Instant | None = None
+    """The start of the recovery as estimated from the store, or None. A new leader counts `hold_s` from it."""
 
 
 Evaluation: TypeAlias = Problem | Healthy | None
@@ -77,13 +85,18 @@ Evaluation: TypeAlias = Problem | Healthy | None
 
 
 def evaluate_node(view: StoreView, id: str, now: Instant) -> Evaluation:
-    """Report a node that is down."""
+    """Report a node that is down, or that has been disconnected for a long time."""
     node, name = view.node(NodeId(id)), format_node_name(view, NodeId(id))
     if node is None:
         return Healthy("the node was removed")
-    if node.status.state is NodeState.DOWN:
-        return Problem(name, _append_reason(f"node {name} is down", node.status.message), NODE_GRACE_S)
-    return Healthy("the node is ready again", RECOVERY_HOLD_S) if node.status.state is NodeState.READY else None
+    status = node.status
+    if status.state.is_unreachable:
+        grace_s = NODE_GRACE_S if status.state is NodeState.DOWN else DISCONNECTED_GRACE_S
+        text = _append_reason(f"node {name} is {status.state.name.lower()}", status.message)
+        return Problem(name, text, grace_s, since=status.since)
+    if status.state is NodeState.READY:
+        return Healthy("the node is ready again", RECOVERY_HOLD_S, since=status.since)
+    return None
 
 
 def evaluate_disks(view: StoreView, id: str, now: Instant) -> Evaluation:
@@ -94,7 +107,8 @@ def evaluate_disks(view: StoreView, id: str, now: Instant) -> Evaluation:
     if not node.description.low_disks:
         return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)
     disks = "; ".join(map(describe_low_disk, node.description.low_disks))
-    return Problem(name, f"a disk of node {name} is nearly full: {disks}", DISK_GRACE_S)
+    # The report has no timestamp, so a new leader assumes that the grace period is over.
+    return Problem(name, f"a disk of node {name} is nearly full: {disks}", DISK_GRACE_S, since=NEVER)
 
 
 def evaluate_service(view: StoreView, id: str, now: Instant) -> Evaluation:
@@ -109,7 +123,10 @@ def evaluate_service(view: StoreView, id: str, now: Instant) -> Evaluation:
     tasks = view.tasks_of_service(service.id)
     running = next((task for task in tasks if task.is_up and not _is_on_down_node(view, task)), None)
     if running is not None:
-        return Healthy("the service is running again", RECOVERY_HOLD_S, may_relapse=running.restarts > 0)
+        # The task may have been running all along, on a node that was down.
+        node = view.node(running.node_id)
+        since = max(running.status.running_at or running.status.applied_at, node.status.since if node else NEVER)
+        return Healthy("the service is running again", RECOVERY_HOLD_S, may_relapse=running.restarts > 0, since=since)
     newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}.values()
     if newest and all(map(_has_finished_for_good, newest)):
         return Healthy("the service's tasks have completed")
@@ -118,7 +135,24 @@ def evaluate_service(view: StoreView, id: str, now: Instant) -> Evaluation:
     is_starting = any(_is_first_attempt_in_progress(view, task) for task in newest)
     name = service.spec.name
     text = _append_reason(f"service {name} has no running task", _explain_outage(view, tasks))
-    return Problem(name, text, SERVICE_STARTUP_GRACE_S if is_starting else SERVICE_GRACE_S, service.revision)
+    grace_s = SERVICE_STARTUP_GRACE_S if is_starting else SERVICE_GRACE_S
+    return Problem(name, text, grace_s, service.revision, since=_estimate_outage_start(view, service, now))
+
+
+def _estimate_outage_start(view: StoreView, service: Service, now: Instant) -> Instant:
+    """Return the time at which the service last changed or last had a running task, ignoring the brief uptimes of a
+    crash loop.
+    """
+    tasks = view.tasks_of_service(service.id)
+    # Tasks before the oldest stored one have been deleted, and may have been running until then.
+    times = [service.created_at, service.updated_at, min((task.created_at for task in tasks), default=NEVER)]
+    for task in tasks:
+        status, node = task.status, view.node(task.node_id)
+        if status.state is TaskState.RUNNING:
+            times.append(node.status.since if node is not None and _is_on_down_node(view, task) else now)
+        elif status.running_at and not (_has_failed(task) and status.applied_at - status.running_at < RECOVERY_HOLD_S):
+            times.append(status.applied_at)
+    return max(times)
 
 
 def _is_on_down_node(view: StoreView, task: Task) -> bool:
@@ -182,7 +216,7 @@ def evaluate_failed_run(view: StoreView, id: str, now: Instant) -> Evaluation:
     if run is None:
         return None
     if run.state is RunState.COMPLETED:
-        return Healthy(f"run {run.number} completed", RUN_RECOVERY_HOLD_S)
+        return Healthy(f"run {run.number} completed", RUN_RECOVERY_HOLD_S, since=run.ended_at)
     return Problem(job.spec.name, _append_reason(f"scheduled run {run.number} of job {job.spec.name} failed", run.note))
 
 
@@ -197,7 +231,7 @@ def evaluate_missed_run(view: StoreView, id: str, now: Instant) -> Evaluation:
     if run is None:
         return None
     if run.state is not RunState.SKIPPED:
-        return Healthy(f"run {run.number} started", RUN_RECOVERY_HOLD_S)
+        return Healthy(f"run {run.number} started", RUN_RECOVERY_HOLD_S, since=run.started_at)
     return Problem(job.spec.name, _append_reason(f"job {job.spec.name} missed a scheduled run", run.note))
 
 
@@ -222,12 +256,15 @@ def evaluate_copies(view: StoreView, id: str, now: Instant) -> Evaluation:
         is_transferring = round is not None and not round.error
         text = f"volume {volume.name} has no copy"
         grace_s = FIRST_COPY_GRACE_S + (health.stale_after_s if is_transferring else 0.0)
+        since = volume.created_at
     elif now < (overdue_at := Instant(copied_at + health.stale_after_s)):
         return Healthy("the volume has a recent copy again", expires_at=overdue_at)
     else:
         text = f"the newest copy of volume {volume.name} is {format_span(now - copied_at)} old"
-        grace_s = COPY_GRACE_S
-    return Problem(volume.name, _append_reason(text, find_replication_error(view, volume)), grace_s)
+        grace_s, since = COPY_GRACE_S, overdue_at
+    # Without an error, replication may be catching up after an outage, so a new leader grants a full grace period.
+    error = find_replication_error(view, volume)
+    return Problem(volume.name, _append_reason(text, error), grace_s, since=since if error else None)
 
 
 def _append_reason(text: str, reason: str) -> str:

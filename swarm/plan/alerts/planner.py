@@ -2,8 +2,8 @@
 
     healthy --a problem lasts for its grace period--> firing --health lasts for its hold period--> resolved
 
-Only the two transitions are stored. The timers are in the leader's memory, so a problem that passes writes nothing, and
-a new leader starts them over: a leader change can delay a transition, but never causes or repeats one.
+Only the two transitions are stored. The timers are in the leader's memory, so a problem that passes writes nothing. A new
+leader resumes them from the timestamps in the store. If it started them over, frequent elections would silence all alerts.
 
 This planner is not in `plan/planners.py`, because alerts have no effect on what a dry run or a replay predicts.
 """
@@ -40,6 +40,10 @@ RECHECK_INTERVAL_S = 60.0
 """The maximum number of seconds between evaluations of an object that has a problem. This covers the changes that mark
 no key dirty, such as a task that stops making progress or the upgrade of the last older manager.
 """
+TAKEOVER_DELAY_S = 10.0
+"""Seconds for which a new leader observes a result before it acts on a resumed timer. The store may be out of date until
+the nodes have found the leader.
+"""
 _NODE_TASKS = "node-tasks"
 """The prefix of a key that stands for all services that have a task on a node."""
 
@@ -60,6 +64,8 @@ class AlertsMemory:
     timers: dict[str, _Timers] = field(factory=dict)
     """The timers by key. Objects that are healthy and have no firing alert have no entry."""
     quarantined_ids: frozenset[str] = frozenset()
+    started_at: Instant | None = None
+    """The time of this leader's first plan."""
 
 
 class AlertsPlanner:
@@ -98,6 +104,8 @@ class AlertsPlanner:
         wake: dict[str, Instant] = {}
         again: dict[str, None] = {}
         numbers = count(view.alerts.last_number + 1)
+        if memory.started_at is None or memory.started_at > now:
+            memory.started_at = now
         for key in keys:
             kind, _, id = key.partition("/")
             if kind == _NODE_TASKS:
@@ -148,14 +156,15 @@ def _update_timers(
     if isinstance(result, Problem):
         # A start time in the future means that the clock was set back.
         if timers.problem_since is None or timers.problem_since > now or timers.revision != result.revision:
-            timers.problem_since, timers.revision = now, result.revision
+            timers.problem_since = _choose_timer_start(memory, result.since, result.grace_s, now)
+            timers.revision = result.revision
         timers.healthy_since = None
         memory.timers[key] = timers
         return None if is_firing else Instant(timers.problem_since + result.grace_s)
     if result is None:
         return None
     if timers.healthy_since is None or timers.healthy_since > now:
-        timers.healthy_since = now
+        timers.healthy_since = _choose_timer_start(memory, result.since, result.hold_s, now)
     recovered_at = Instant(timers.healthy_since + result.hold_s)
     if is_firing:
         timers.problem_since = None  # a problem after the resolution gets a full grace period
@@ -163,6 +172,16 @@ def _update_timers(
         memory.timers[key] = timers
         return recovered_at
     return None
+
+
+def _choose_timer_start(memory: AlertsMemory, since: Instant | None, period_s: float, now: Instant) -> Instant:
+    """Return the time from which a new timer counts: `since` if the timer may have been running under the previous
+    leader, and otherwise `now`. A resumed timer has at least `TAKEOVER_DELAY_S` left.
+    """
+    started_at = memory.started_at or now
+    if since is None or since >= started_at or now - started_at >= period_s:
+        return now
+    return Instant(min(now, max(since, now + TAKEOVER_DELAY_S - period_s)))
 
 
 def _list_object_keys(object: object) -> tuple[str, ...]:

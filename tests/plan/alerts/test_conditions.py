@@ -10,8 +10,9 @@ from attrs import evolve
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
-from swarm.model.ids import Instant, NodeId, RaftId, ServiceId
-from swarm.model.objects import ManagerStatus, Node, Service
+from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.objects import ManagerStatus, Node, Service, Task, TaskStatus
+from swarm.model.one_off import OneOff
 from swarm.model.specs import CronSchedule, DiskSpace, Global, ReplicatedJob, RestartPolicy
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, Stack
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
@@ -61,7 +62,7 @@ def test_node_alert_ignores_short_outages_and_outlasts_short_recoveries() -> Non
         (NodeState.DOWN, 10, []),
         (NodeState.READY, 1, []),
         (NodeState.DOWN, 10, []),
-        (NodeState.DOWN, 6, ["node-down a"]),
+        (NodeState.DOWN, 11, ["node-down a"]),
         (NodeState.READY, 50, ["node-down a"]),
         (NodeState.DISCONNECTED, 100, ["node-down a"]),
         (NodeState.READY, 50, ["node-down a"]),
@@ -82,6 +83,72 @@ def test_new_leader_keeps_firing_alerts_and_resolves_those_of_removed_objects() 
     world.new_leader()
     world.pass_time(HOUR)
     assert list_alerts(world) == ["node-down a", "node-down b resolved"]
+
+
+def pass_time_with_flapping_leader(world: World, seconds: int) -> None:
+    """Advance the clock, and elect a new leader more often than any grace period lasts."""
+    for _ in range(seconds // 12):
+        world.new_leader()
+        world.pass_time(12)
+
+
+@pytest.mark.parametrize("mode", [None, Global()])
+def test_flapping_leader_fires_and_resolves_alerts(mode: Global | None) -> None:
+    world = make_world("a")
+    world.create(spec(mode=mode))
+    world.pass_time(HOUR)
+    world.set_node("a", state=NodeState.DOWN)
+    pass_time_with_flapping_leader(world, 48)
+    assert list_alerts(world) == ["node-down a"], "the service's grace period counts from the loss of its node"
+    pass_time_with_flapping_leader(world, 24)
+    assert list_alerts(world) == ["node-down a", "service-down web"]
+    world.set_node("a", state=NodeState.READY)
+    pass_time_with_flapping_leader(world, 48)
+    assert len(world.store.alerts.list_firing()) == 2
+    pass_time_with_flapping_leader(world, 36)
+    assert not world.store.alerts.list_firing()
+
+
+def test_flapping_leader_reports_crash_loop_low_disk_and_node_that_it_never_marks_down() -> None:
+    world = make_world()
+    world.broken.add("1")
+    world.create(spec())
+    describe_node(world, "a", low_disks=(DiskSpace("/", GIB, 0),))
+    world.set_node("b", state=NodeState.DISCONNECTED)
+    pass_time_with_flapping_leader(world, 144)
+    assert sorted(list_alerts(world)) == ["disk-low a", "node-down b", "service-down web"]
+
+
+def test_new_leader_gives_an_old_problem_time_to_pass() -> None:
+    world = make_world()
+    world.set_node("a", state=NodeState.DISCONNECTED)
+    world.rehearsal.now = Instant(world.now + HOUR)  # the whole cluster is stopped
+    world.new_leader()
+    world.pass_time(planner.TAKEOVER_DELAY_S - 1)
+    world.set_node("a", state=NodeState.READY)
+    world.pass_time(HOUR)
+    assert list_alerts(world) == []
+
+
+def test_former_leader_is_reported_as_soon_as_it_is_marked_down() -> None:
+    world = make_world()
+    for seconds, state in ((10, NodeState.DISCONNECTED), (20, NodeState.DOWN)):
+        world.pass_time(seconds)
+        assert list_alerts(world) == []
+        world.set_node("a", state=state)
+    world.run()
+    assert list_alerts(world) == ["node-down a"]
+
+
+def test_one_off_task_neither_raises_nor_resolves_an_alert() -> None:
+    world = make_world()
+    world.broken.add("bad")
+    for name, version, state in (("good", "1", TaskState.FAILED), ("bad", "bad", TaskState.RUNNING)):
+        id = world.create(spec(name, version=version))
+        task = Task(TaskId(name), id, RevisionNumber(1), Slot(1), NodeId("a"), one_off=OneOff(NodeId("a")))
+        world.store.load([evolve(task, status=TaskStatus(state))])
+    world.pass_time(100)
+    assert list_alerts(world) == ["service-down bad"]
 
 
 def test_clock_set_back_does_not_postpone_an_alert() -> None:
@@ -245,7 +312,7 @@ def test_volume_that_cannot_be_copied_is_a_problem() -> None:
     world.pass_time(1)
     problem = evaluate_copies(world.store, "data", world.now)
     assert isinstance(problem, Problem) and problem.text.startswith("volume data has no copy: no other node")
-    assert problem.grace_s == conditions.FIRST_COPY_GRACE_S
+    assert (problem.grace_s, problem.since) == (conditions.FIRST_COPY_GRACE_S, world.volume().created_at)
 
 
 def test_low_disk_report_changes_only_when_a_threshold_is_crossed() -> None:
