@@ -85,6 +85,8 @@ class Webhook:
     dropped: int = 0
     """The number of transitions that the receiver rejected since the last delivery, and that are no longer retried."""
     version: Version = Version(0)
+    retry_after_s: float = 0.0
+    """The delay that the receiver requested in its response to the last attempt, or 0."""
 
     @property
     def id(self) -> str:

@@ -33,13 +33,13 @@ async def post_webhook(url: str, request: WebhookRequest) -> WebhookResponse:
     """
     with trio.move_on_after(WEBHOOK_TIMEOUT_S):
         try:
-            return WebhookResponse(await _send_request(url, request))
+            return await _send_request(url, request)
         except (OSError, trio.BrokenResourceError, HttpClientError) as error:
             return WebhookResponse(error=_describe_error(error))
     return WebhookResponse(error=f"the receiver did not respond within {WEBHOOK_TIMEOUT_S:g} s")
 
 
-async def _send_request(url: str, request: WebhookRequest) -> int:
+async def _send_request(url: str, request: WebhookRequest) -> WebhookResponse:
     parts = urlsplit(url)
     host, is_https = parts.hostname or "", parts.scheme == "https"
     headers = (*request.headers, ("User-Agent", f"swarm/{swarm.__version__}"))
@@ -55,7 +55,8 @@ async def _send_request(url: str, request: WebhookRequest) -> int:
             stream = tls = trio.SSLStream(connection, context, server_hostname=host, https_compatible=True)
             await tls.do_handshake()
         response = await fetch(stream, "POST", target, headers, request.body, host=parts.netloc.rpartition("@")[2])
-        return response.status
+        retry_after = next((value for name, value in response.headers if name == "retry-after"), "")
+        return WebhookResponse(response.status, retry_after=retry_after)
 
 
 def _describe_error(error: Exception) -> str:

@@ -70,6 +70,14 @@ def test_login_is_sent_as_basic_authentication_and_redirect_is_not_followed() ->
     trio.run(scenario)
 
 
+def test_retry_after_header_is_returned() -> None:
+    async def scenario() -> None:
+        async with open_receiver(b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 30\r\n\r\n") as (port, _):
+            assert await post_webhook(f"http://127.0.0.1:{port}/", REQUEST) == WebhookResponse(429, retry_after="30")
+
+    trio.run(scenario)
+
+
 def test_certificate_must_be_trusted_and_match_the_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with open_receiver(ACCEPTED, make_server_context(tmp_path / "server.pem")) as (port, requests):

@@ -7,9 +7,11 @@ its successor to send the same transitions again, with the same alert IDs.
 
 from __future__ import annotations
 
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.alerts import Webhook
@@ -26,6 +28,8 @@ a receiver that returns after a long outage gets at most ten requests.
 DELIVERY_INTERVAL_S = 10.0
 """The minimum number of seconds between two requests to one webhook, and the first retry delay."""
 RETRY_DELAY_MAX_S = 300.0
+RETRY_AFTER_MAX_S = 3600.0
+"""The longest delay that a receiver can request with `Retry-After`, so that one bad response cannot silence a webhook."""
 REJECTED_ATTEMPTS_MAX = 5
 """The number of failed attempts after which a batch that the receiver rejects is dropped, so that it does not block all
 later ones.
@@ -42,6 +46,8 @@ class WebhookResponse:
     """The HTTP status, or 0 if there was no response."""
     error: str = ""
     """The reason why there was no response. It contains no part of the URL."""
+    retry_after: str = field(default="", repr=False)
+    """The unparsed value of the `Retry-After` header, or empty."""
 
 
 @frozen
@@ -83,6 +89,7 @@ def select_batch(view: StoreView, webhook: Webhook) -> AlertBatch | None:
 def compute_delivery_delay_s(webhook: Webhook, now: Instant) -> float:
     """Return the seconds to wait before the next request to the webhook."""
     interval_s = compute_backoff_delay_s(DELIVERY_INTERVAL_S, RETRY_DELAY_MAX_S, max(1, webhook.failures))
+    interval_s = max(interval_s, webhook.retry_after_s)
     # The last attempt may lie in the future if another leader's clock was ahead.
     return min(interval_s, max(0.0, webhook.attempted_at + interval_s - now))
 
@@ -90,18 +97,32 @@ def compute_delivery_delay_s(webhook: Webhook, now: Instant) -> float:
 def record_attempt(webhook: Webhook, batch: AlertBatch, response: WebhookResponse, now: Instant) -> Webhook:
     """Return the webhook after an attempt to deliver the batch."""
     error = describe_failure(response)
+    webhook = evolve(webhook, attempted_at=now, error=error, retry_after_s=0.0)
     if not error:
-        return evolve(webhook, cursor=batch.cursor, attempted_at=now, delivered_at=now, failures=0, error="", dropped=0)
-    failed = evolve(webhook, attempted_at=now, failures=webhook.failures + 1, error=error)
+        return evolve(webhook, cursor=batch.cursor, delivered_at=now, failures=0, dropped=0)
+    failed = evolve(webhook, failures=webhook.failures + 1, retry_after_s=_parse_retry_after(response.retry_after, now))
     if response.status in _REJECTION_STATUSES and failed.failures % REJECTED_ATTEMPTS_MAX == 0:
         return evolve(failed, cursor=batch.cursor, dropped=batch.dropped + len(batch.transitions))
     return failed
 
 
+def _parse_retry_after(value: str, now: Instant) -> float:
+    """Return the seconds that a `Retry-After` header asks for, or 0 if it is invalid. See RFC 9110, section 10.2.3."""
+    try:
+        if value.isdecimal():
+            delay_s = float(value)
+        else:
+            date = parsedate_to_datetime(value)
+            delay_s = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now
+    except (ValueError, OverflowError):
+        return 0.0
+    return min(max(0.0, delay_s), RETRY_AFTER_MAX_S)
+
+
 def describe_failure(response: WebhookResponse) -> str:
     """Return why a request failed, or an empty string if the receiver accepted it.
 
-    The response's body and headers are never used, because receivers repeat the URL in them.
+    The response's body and headers are never quoted, because receivers repeat the URL in them.
     """
     if not response.status:
         return response.error

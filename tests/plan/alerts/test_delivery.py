@@ -81,6 +81,29 @@ def test_failed_delivery_is_retried_with_capped_backoff() -> None:
     assert list_numbers(deliver_all(store, webhook)) == [1]
 
 
+@pytest.mark.parametrize(
+    ("header", "delay_s"),
+    [
+        ("120", 120),
+        ("1", 10),
+        ("9" * 5000, 3600),
+        ("Fri, 15 Jan 2027 08:02:00 GMT", 120),
+        ("Fri Jan 15 08:02:00 2027", 120),
+        ("Fri, 15 Jan 2027 07:00:00 GMT", 10),
+        ("Fri, 15 Jan 99999999999999999999 08:00:00 GMT", 10),
+        ("-5", 10),
+        ("nan", 10),
+        ("\xb2", 10),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_retry_after_extends_only_the_next_delay(header: str, delay_s: int) -> None:
+    batch = AlertBatch((), 0, 1)
+    webhook = record_attempt(WEBHOOK, batch, WebhookResponse(429, retry_after=header), NOW)
+    assert round(delivery.compute_delivery_delay_s(webhook, NOW)) == delay_s
+    assert round(delivery.compute_delivery_delay_s(record_attempt(webhook, batch, OK, NOW), NOW)) == 10
+
+
 def test_rejected_batch_does_not_block_later_alerts() -> None:
     store, webhook = make_store(make_alert(1)), WEBHOOK
     while (batch := select_batch(store, webhook)) is not None:
