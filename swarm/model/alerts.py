@@ -87,10 +87,16 @@ class Webhook:
     version: Version = Version(0)
     retry_after_s: float = 0.0
     """The delay that the receiver requested in its response to the last attempt, or 0."""
+    restored_on: str = ""
+    """The host on which the cluster was restored from a backup, until the receiver has been notified of the restore."""
 
     @property
     def id(self) -> str:
         return self.name
+
+    def is_behind(self, last_number: int) -> bool:
+        """Return True if there is something to deliver, given the sequence number of the latest transition."""
+        return self.cursor < last_number or bool(self.restored_on)
 
 
 def is_webhook_name(text: str) -> bool:

@@ -19,17 +19,20 @@ from swarm.model.ids import Instant, Version
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
+from swarm.plan.alerts.webhooks import restore_webhooks
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.stacks.history import cancel_release
 from swarm.plan.user_logins import revoke_logins
 from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 
 
-def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: str = "") -> list[str]:
+def restore_cluster_state(
+    store: Store, manager: Node, now: Instant, hostname: str = "", *, keeps_webhooks: bool = True
+) -> list[str]:
     """Modify `store` in place so that `manager` is its only manager. Return the names of the removed managers.
 
     `hostname` identifies the manager in the restore's audit record, because its node has not reported a description
-    yet.
+    yet. Unless `keeps_webhooks` is true, the webhooks that receive alerts are removed.
     """
     assert store.cluster is not None, "a backup must contain a cluster object"
     _apply_transaction(store, mark_restored_volumes_unverified(store))
@@ -37,6 +40,8 @@ def restore_cluster_state(store: Store, manager: Node, now: Instant, hostname: s
     for stack in list(store.stacks.all()):
         if cancellation := cancel_release(store, stack.name, "the cluster was restored from a backup", now):
             _apply_transaction(store, cancellation)
+    if webhook_changes := restore_webhooks(store, hostname or manager.id, keeps_webhooks=keeps_webhooks):
+        _apply_transaction(store, webhook_changes)
     forgotten = []
     for node in list(store.nodes()):
         if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:

@@ -29,9 +29,12 @@ class Receiver:
     is_stalling: bool = False
     entries: list[tuple[str, str, str]] = field(factory=list)
     """The ID, kind and status of each alert that `GOOD_URL` has received."""
+    statuses: list[str] = field(factory=list)
+    """The status of each request to `GOOD_URL`."""
 
     async def receive(self, url: str, request: WebhookRequest) -> WebhookResponse:
         if url == GOOD_URL:
+            self.statuses.append(json.loads(request.body)["status"])
             self.entries += [(each["id"], each["kind"], each["status"]) for each in json.loads(request.body)["alerts"]]
         if url == DEAD_URL or self.is_stalling:
             await trio.sleep(10)
@@ -72,6 +75,23 @@ def test_unacknowledged_alert_is_repeated_by_the_next_leader_with_the_same_id() 
         await trio.sleep(1)
         dead, good = await world.ask(find_live_manager(world), ListWebhooks(), to="alerts")
         assert (dead.pending, dead.error, good.pending, good.error) == (2, "timed out", 0, "")
+
+    assert_no_violations("1", story)
+
+
+def test_restored_cluster_announces_itself_and_repeats_an_alert_that_is_newer_than_the_backup() -> None:
+    async def story(world: World) -> None:
+        receiver = await boot_with_webhooks(world, managers=1)
+        backup = await world.backup("m1")
+        await world.crash("w1", power=True)
+        await receiver.wait_for_entries(1, within_s=45)
+        await world.crash("m1")
+        world.replace("m1")
+        world.nodes["m1"].machine.post_webhook = receiver.receive
+        await world.restore("m1", backup)
+        world.start("m1")
+        await receiver.wait_for_entries(2, within_s=40)
+        assert receiver.statuses == ["firing", "restored", "firing"]
 
     assert_no_violations("1", story)
 

@@ -61,14 +61,14 @@ class AlertNotifier(OperatorApiActor):
     def _start_deliveries(self) -> None:
         table = self._local_view().alerts
         for webhook in table.list_webhooks():
-            if webhook.cursor < table.last_number and webhook.name not in self._deliveries:
+            if webhook.is_behind(table.last_number) and webhook.name not in self._deliveries:
                 self._deliveries[webhook.name] = self.job(self._deliver_backlog, webhook.name)
 
     async def _deliver_backlog(self, name: str) -> None:
         """Send batches to one webhook until it is up to date or removed."""
         await trio.sleep(GATHER_DELAY_S)
         table = self._local_view().alerts
-        while (webhook := table.get_webhook(name)) is not None and webhook.cursor < table.last_number:
+        while (webhook := table.get_webhook(name)) is not None and webhook.is_behind(table.last_number):
             await trio.sleep(delivery.compute_delivery_delay_s(webhook, self._clock.now()))
             try:
                 if not await self._deliver_batch(name):

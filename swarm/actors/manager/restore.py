@@ -49,9 +49,13 @@ class RestoreResult:
     """
     users: tuple[User, ...] = ()
     """The users in the backup, sorted by name. Their logins are no longer valid."""
+    webhooks: tuple[str, ...] = ()
+    """The names of the webhooks to which the restored cluster will post alerts."""
 
 
-async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index: int) -> RestoreResult:
+async def restore_state(
+    config: NodeConfig, ports: NodePorts, body: bytes, index: int, keeps_webhooks: bool = True
+) -> RestoreResult:
     """Create a manager's state directory from a backup.
 
     Raise EXISTS if the directory already belongs to a cluster, or INVALID if the backup cannot be read.
@@ -76,7 +80,9 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
         spec, status = NodeSpec(desired_role=Role.MANAGER), ManagerStatus(raft_id, advertise)
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)
         hostname = config.hostname or ports.hostname()
-        forgotten = restore_cluster_state(store, record_certificate(manager, leaf), now, hostname)
+        forgotten = restore_cluster_state(
+            store, record_certificate(manager, leaf), now, hostname, keeps_webhooks=keeps_webhooks
+        )
         state.save_credentials(Credentials(leaf, key, cluster.trusted_roots))
         await _write_initial_log(
             ports.open_log_store(state, state.ensure_data_key(ports.entropy)),
@@ -97,7 +103,10 @@ async def restore_state(config: NodeConfig, ports: NodePorts, body: bytes, index
         state.save_node(node)
         workers = sum(1 for node in store.nodes() if node.id != node_id)
         users = tuple(sorted(cluster.people, key=lambda user: user.name))
-        return RestoreResult(node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users)
+        webhooks = tuple([webhook.name for webhook in store.alerts.list_webhooks()])
+        return RestoreResult(
+            node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users, webhooks
+        )
     finally:
         state.close()
 

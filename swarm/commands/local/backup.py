@@ -72,7 +72,7 @@ def _write_atomically(path: Path, data: bytes) -> None:
         exit_with_error(f"{path} cannot be written: {error.strerror}")
 
 
-def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
+def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webhooks: bool = True) -> None:
     """Create a state directory from a backup."""
     validate_options(options)
     config = build_node_config(options, None)
@@ -83,7 +83,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
     from swarm.actors.node.system_ports import SystemPorts
 
     with exit_on_error():
-        restored = trio.run(restore_state, config, SystemPorts(), body, header.index)
+        restored = trio.run(restore_state, config, SystemPorts(), body, header.index, keeps_webhooks)
     output.note(
         f"cluster {header.cluster_id} as of change {header.index}: "
         f"{output.format_count(restored.services, 'service')}, {output.format_count(restored.workers, 'worker')}"
@@ -104,6 +104,11 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
         output.note(
             "warning: this machine's clock is behind the time of the backup, so recent logins may still work; "
             "set the clock, delete the state directory, and restore again"
+        )
+    if restored.webhooks:
+        output.note(
+            f"once started, the restored cluster posts alerts to these webhooks: {', '.join(restored.webhooks)}. If "
+            "this is only a rehearsal, delete the state directory and restore again with --no-webhooks"
         )
     if restored.is_locked:
         output.note(

@@ -281,6 +281,9 @@ def restore(
     advertise: Advertise = None,
     hostname: Hostname = None,
     executor: Executor = None,
+    no_webhooks: Annotated[
+        bool, typer.Option("--no-webhooks", help="Do not restore the webhooks, so that a rehearsal posts no alerts")
+    ] = False,
 ) -> None:
     """Restore a cluster from a backup, with this machine as its only manager.
 
@@ -290,7 +293,7 @@ def restore(
     from swarm.commands.local.options import StartOptions
 
     options = StartOptions(state_dir, listen, advertise, hostname, None, executor, None, "info")
-    backup.restore(options, file, passphrase)
+    backup.restore(options, file, passphrase, keeps_webhooks=not no_webhooks)
 
 
 @app.command()

@@ -59,6 +59,8 @@ class AlertBatch:
     """The number of earlier transitions that this webhook will never receive."""
     cursor: int
     """The webhook's cursor once the batch has been delivered."""
+    restored_on: str = ""
+    """See `Webhook.restored_on`. A batch that announces a restore has no transitions."""
 
 
 def list_undelivered(view: StoreView, webhook: Webhook) -> list[AlertTransition]:
@@ -72,6 +74,8 @@ def list_undelivered(view: StoreView, webhook: Webhook) -> list[AlertTransition]
 
 def select_batch(view: StoreView, webhook: Webhook) -> AlertBatch | None:
     """Return the next batch for the webhook, or None if it is up to date."""
+    if webhook.restored_on:
+        return AlertBatch((), webhook.dropped, webhook.cursor, webhook.restored_on)
     pending = list_undelivered(view, webhook)
     if not pending:
         return None
@@ -99,10 +103,10 @@ def record_attempt(webhook: Webhook, batch: AlertBatch, response: WebhookRespons
     error = describe_failure(response)
     webhook = evolve(webhook, attempted_at=now, error=error, retry_after_s=0.0)
     if not error:
-        return evolve(webhook, cursor=batch.cursor, delivered_at=now, failures=0, dropped=0)
+        return evolve(webhook, cursor=batch.cursor, delivered_at=now, failures=0, dropped=0, restored_on="")
     failed = evolve(webhook, failures=webhook.failures + 1, retry_after_s=_parse_retry_after(response.retry_after, now))
     if response.status in _REJECTION_STATUSES and failed.failures % REJECTED_ATTEMPTS_MAX == 0:
-        return evolve(failed, cursor=batch.cursor, dropped=batch.dropped + len(batch.transitions))
+        return evolve(failed, cursor=batch.cursor, dropped=batch.dropped + len(batch.transitions), restored_on="")
     return failed
 
 

@@ -43,7 +43,13 @@ class WebhookRequest:
 
 
 def build_alert_request(cluster_id: str, batch: AlertBatch) -> WebhookRequest:
-    """Return the request that delivers a batch of transitions."""
+    """Return the request that delivers a batch of transitions, or that announces a restore."""
+    if batch.restored_on:
+        line = (
+            f"The cluster was restored from a backup on {batch.restored_on}. Alerts that fired after the backup will not "
+            "be resolved; they fire again if the problem persists. Run: swarm alert status"
+        )
+        return _build_request(cluster_id, "restored", "restored from a backup", [line], [], batch.dropped)
     firing = sum(transition.is_firing for transition in batch.transitions)
     counts = {"firing": firing, "resolved": len(batch.transitions) - firing}
     summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)

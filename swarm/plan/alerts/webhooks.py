@@ -1,4 +1,4 @@
-"""Validates the requests that add and remove webhooks. Pure.
+"""Validates the requests that add and remove webhooks, and prepares webhooks for a restored cluster. Pure.
 
 No error may repeat any part of a URL. That includes an invalid name, which may be a URL in the wrong place.
 """
@@ -9,10 +9,14 @@ from collections.abc import Iterable
 from itertools import count
 from urllib.parse import urlsplit
 
+from attrs import evolve
+
 from swarm.model.alerts import Webhook, is_webhook_name
+from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import Instant
+from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
+from swarm.plan.alerts.planner import ALERT_NAME_BYTES_MAX, sanitize_alert_text
 
 WEBHOOKS_MAX = 16
 """The maximum number of webhooks. Each has its own delivery loop on the leader."""
@@ -48,6 +52,19 @@ def find_webhooks(view: StoreView, names: Iterable[str]) -> list[Webhook]:
             raise SwarmError(ErrorCode.NOT_FOUND, f"there is no webhook {name}", _LIST_HINT)
         webhooks.append(webhook)
     return webhooks
+
+
+def restore_webhooks(view: StoreView, hostname: str, *, keeps_webhooks: bool) -> Transaction:
+    """Return the changes that make each webhook announce a restore on `hostname`, or that remove all webhooks.
+
+    A receiver may have seen alerts that are newer than the backup, and must learn that they will never be resolved.
+    """
+    webhooks = view.alerts.list_webhooks()
+    if not keeps_webhooks:
+        return tuple([Delete(Kind.WEBHOOK, webhook.name) for webhook in webhooks])
+    hostname = sanitize_alert_text(hostname, ALERT_NAME_BYTES_MAX)
+    # A backoff from the time of the backup must not delay the announcement.
+    return tuple([Update(evolve(webhook, restored_on=hostname, attempted_at=NEVER)) for webhook in webhooks])
 
 
 def _check_name(name: str) -> None:

@@ -20,11 +20,12 @@ from swarm.actors.raft.waiting import make_not_committed_error
 from swarm.actors.store.proposals import ENTRY_ID_BYTES
 from swarm.actors.store.snapshots import decode_snapshot
 from swarm.actors.store.store import _EntryFailed
+from swarm.model.alerts import Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.changes import AppendAudit, Kind, Transaction
 from swarm.model.codec.changes import decode_transactions
 from swarm.model.events import Event
-from swarm.model.ids import TaskId, Version
+from swarm.model.ids import NEVER, TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
 from swarm.model.stacks import Release, Stack, StackPart
@@ -444,6 +445,8 @@ def _strip_reset_fields(stored_object: StoreObject | None) -> object:
         return stored_object.id, stored_object.author, stored_object.changes
     if isinstance(stored_object, StackPart):
         return None
+    if isinstance(stored_object, Webhook):  # it is about to announce the restore
+        return evolve(stored_object, version=Version(0), restored_on="", attempted_at=NEVER)
     if isinstance(stored_object, Volume):
         return (
             None

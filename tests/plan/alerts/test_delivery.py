@@ -10,8 +10,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from swarm.model.alerts import Alert, Webhook
+from swarm.model.changes import Create
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, NodeId
+from swarm.model.objects import Node
 from swarm.model.store.store import Store
 from swarm.plan.alerts import delivery
 from swarm.plan.alerts.delivery import AlertBatch, WebhookResponse, record_attempt, select_batch
@@ -19,6 +21,8 @@ from swarm.plan.alerts.payload import build_alert_request, build_test_request
 from swarm.plan.alerts.planner import ALERT_NAME_BYTES_MAX, ALERT_TEXT_BYTES_MAX, sanitize_alert_text
 from swarm.plan.alerts.transitions import AlertTransition
 from swarm.plan.alerts.webhooks import WEBHOOKS_MAX, build_webhook, find_webhooks
+from swarm.plan.restore import restore_cluster_state
+from tests.plan.world import World
 
 NOW = Instant(1_800_000_000.123456)
 URL = "https://canary.test/canary"
@@ -112,6 +116,32 @@ def test_rejected_batch_does_not_block_later_alerts() -> None:
     (batch,) = deliver_all(make_store(make_alert(1, 2)), webhook)
     assert (list_numbers([batch]), batch.dropped) == ([2], 1)
     assert "dropped: 1." in json.loads(build_alert_request("c", batch).body)["text"]
+
+
+def restore_backup(*objects: Alert | Webhook, keeps_webhooks: bool = True) -> Store:
+    world = World()
+    world.commit(*map(Create, objects))
+    restore_cluster_state(world.store, Node(NodeId("new")), NOW, "m9", keeps_webhooks=keeps_webhooks)
+    return world.store
+
+
+def test_restore_is_announced_once_and_before_the_backlog() -> None:
+    store = restore_backup(make_alert(1), make_alert(2), evolve(WEBHOOK, cursor=1, failures=9, attempted_at=NOW))
+    (webhook,) = store.alerts.list_webhooks()
+    assert delivery.compute_delivery_delay_s(webhook, NOW) == 0
+    announcement, backlog = deliver_all(store, webhook)
+    document = json.loads(build_alert_request("c", announcement).body)
+    assert (document["status"], document["alerts"]) == ("restored", []) and "backup on m9" in document["message"]
+    assert list_numbers([backlog]) == [2]
+
+
+def test_restore_is_announced_to_a_webhook_that_is_up_to_date() -> None:
+    (webhook,) = restore_backup(WEBHOOK).alerts.list_webhooks()
+    assert webhook.is_behind(0) and not WEBHOOK.is_behind(0)
+
+
+def test_rehearsal_can_be_restored_without_webhooks() -> None:
+    assert not restore_backup(WEBHOOK, keeps_webhooks=False).alerts.list_webhooks()
 
 
 def test_redirect_and_unknown_status_are_failures() -> None:
