@@ -78,6 +78,8 @@ class Healthy:
     """The time at which the result may change even if the store does not."""
     since: Instant | None = None
     """The start of the recovery as estimated from the store, or None. A new leader counts `hold_s` from it."""
+    running_task_id: str = ""
+    """The running task that makes a service healthy. While it runs, changes to other tasks cannot affect the result."""
 
 
 Evaluation: TypeAlias = Problem | Healthy | None
@@ -119,14 +121,19 @@ def evaluate_service(view: StoreView, id: str, now: Instant) -> Evaluation:
     mode = service.spec.mode
     if not isinstance(mode, Replicated | Global) or mode == Replicated(0):
         return Healthy("the service was scaled to 0")
-    # The search ends at the first running task, so a healthy service costs little regardless of its size.
     tasks = view.tasks_of_service(service.id)
     running = next((task for task in tasks if task.is_up and not _is_on_down_node(view, task)), None)
     if running is not None:
         # The task may have been running all along, on a node that was down.
         node = view.node(running.node_id)
         since = max(running.status.running_at or running.status.applied_at, node.status.since if node else NEVER)
-        return Healthy("the service is running again", RECOVERY_HOLD_S, may_relapse=running.restarts > 0, since=since)
+        return Healthy(
+            "the service is running again",
+            RECOVERY_HOLD_S,
+            may_relapse=running.restarts > 0,
+            since=since,
+            running_task_id=running.id,
+        )
     newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}.values()
     if newest and all(map(_has_finished_for_good, newest)):
         return Healthy("the service's tasks have completed")

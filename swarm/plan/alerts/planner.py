@@ -66,6 +66,8 @@ class AlertsMemory:
     quarantined_ids: frozenset[str] = frozenset()
     started_at: Instant | None = None
     """The time of this leader's first plan."""
+    running_task_ids: dict[str, str] = field(factory=dict)
+    """The `Healthy.running_task_id` of each healthy service, by key."""
 
 
 class AlertsPlanner:
@@ -85,11 +87,13 @@ class AlertsPlanner:
         """Return the keys of the conditions whose result the event may change."""
         object = event.object
         if isinstance(object, Task):
-            if object.job_iteration is not None:
+            key = f"{AlertKind.SERVICE_DOWN}/{object.service_id}"
+            # An evaluation sorts the service's slots, which is too costly for each step of a large rolling update.
+            if object.job_iteration is not None or memory.running_task_ids.get(key, object.id) != object.id:
                 return ()
             # A global service needs no running task until it gets its first task.
             is_relevant = _is_up(event.before) != _is_up(event.after) or (event.before is None and not object.slot)
-            return (f"{AlertKind.SERVICE_DOWN}/{object.service_id}",) if is_relevant else ()
+            return (key,) if is_relevant else ()
         keys = _list_object_keys(object)
         if isinstance(object, Node) and _is_down(event.before) != _is_down(event.after):
             return (*keys, f"{_NODE_TASKS}/{object.id}")
@@ -116,6 +120,10 @@ class AlertsPlanner:
                 continue
             with working_on(id):
                 result = CONDITIONS[kind](view, id, now)
+            if isinstance(result, Healthy) and result.running_task_id:
+                memory.running_task_ids[key] = result.running_task_id
+            else:
+                memory.running_task_ids.pop(key, None)
             alert = view.alerts.get_firing(kind, id)
             if alert is not None and isinstance(result, Problem) and result.occurrence != alert.occurrence:
                 changes.append(_resolve_alert(alert, "replaced by a newer alert", now, next(numbers)))

@@ -230,6 +230,20 @@ def test_progress_of_starting_tasks_marks_nothing_dirty() -> None:
     assert not list(AlertsPlanner().dirty(Event(Kind.TASK, task, assigned), AlertsMemory()))
 
 
+def test_healthy_service_is_evaluated_again_only_when_one_chosen_task_stops() -> None:
+    world = make_world()
+    world.create(spec(replicas=5))
+    world.run()
+    alerts, memory = AlertsPlanner(), AlertsMemory()
+    key = f"service-down/{world.service().id}"
+    alerts.plan(world.store, [key], memory, world.now, CountingIds())
+    stops = [Event(Kind.TASK, task, evolve(task, desired=TaskState.SHUTDOWN)) for task in world.running()]
+    assert [key for event in stops for key in alerts.dirty(event, memory)] == [key]
+    world.remove()
+    alerts.plan(world.store, [key], memory, world.now, CountingIds())
+    assert not memory.running_task_ids
+
+
 def test_job_that_fails_every_other_minute_raises_one_alert() -> None:
     world = make_world()
     world.lasting = True
