@@ -131,9 +131,9 @@ class DockerExecutor(LeaseGuardMixin):
             api_socket=api_socket,
         )
         self._gpus: tuple[str, ...] | None = None
+        """The GPUs of this host, or None until they have been detected."""
         self.data_directory = ""
         """The engine's data directory, as of the last call to `describe`."""
-        """The GPUs of this host, or None until they have been detected."""
         self._nursery: trio.Nursery | None = None
         self._nursery_opened = trio.Event()
 
