@@ -187,12 +187,12 @@ class StacksApi(OperatorApiActor):
 
     # --- removal and history ---------------------------------------------------------------------------------------
     @handles(api.RemoveStack)
-    def remove(self, request: api.RemoveStack, turn: Turn[bool]) -> None:
-        def decide(view: StoreView) -> tuple[bool, Transaction]:
-            exists = view.stacks.get_latest_release(request.name) is not None
+    def remove(self, request: api.RemoveStack, turn: Turn[api.RemoveStackResult]) -> None:
+        def decide(view: StoreView) -> tuple[api.RemoveStackResult, Transaction]:
+            result = api.RemoveStackResult(view.stacks.get_latest_release(request.name) is not None)
             if request.keeps_history:
-                return exists, history.cancel_release(view, request.name, "the stack was removed", self._clock.now())
-            return exists, history.delete_stack(view, request.name)
+                return result, history.cancel_release(view, request.name, "the stack was removed", self._clock.now())
+            return result, history.delete_stack(view, request.name)
 
         self._write_and_return(turn, decide)
 

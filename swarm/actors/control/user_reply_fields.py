@@ -107,6 +107,7 @@ from swarm.wire.messages.stacks import (
     DeployResult,
     ReleaseProgress,
     ReleaseView,
+    RemoveStackResult,
     StackProblem,
     StackUpload,
     StepProgress,
@@ -404,6 +405,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "problems release restores unfinished", steps=_filter_steps, warnings=_filter_texts, notes=_filter_texts
     ),
     StackUpload: _build_field_rules("id"),
+    RemoveStackResult: _build_field_rules("had_releases"),
     StackProblem: _build_field_rules("code", text=filter_text, hint=filter_text),
     ServiceProgress: _build_field_rules(
         "service_id mode desired running converged failed removed stopping failed_task can_return failed_job is_refused began_at",

@@ -247,7 +247,7 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
 def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> bool:
     """Cancel the stack's running release, or delete its history. Return False if the stack has no releases."""
     try:
-        return context.ask_or_raise(RemoveStack(name, keeps_history), DAEMON_REQUEST_TIMEOUT_S)
+        return context.ask_or_raise(RemoveStack(name, keeps_history), DAEMON_REQUEST_TIMEOUT_S).had_releases
     except SwarmError as error:
         if releases.is_unsupported(error):
             return False

@@ -76,10 +76,17 @@ class RollbackStack(Request[DeployResult]):
     timeout_s: float = 0.0
 
 
+@frozen
+class RemoveStackResult:
+    """The result of removing a stack's history."""
+
+    had_releases: bool
+
+
 @wire_message("stacks.remove", to="stacks", at=At.LEADER, roles=OPERATORS)
 @frozen
-class RemoveStack(Request[bool]):
-    """Cancel the stack's running release and delete its history. Return False if the store has no such stack.
+class RemoveStack(Request[RemoveStackResult]):
+    """Cancel the stack's running release and delete its history. A stack without releases is no error.
 
     The stack's services and other objects are removed by their own requests.
     """

@@ -49,7 +49,8 @@ def test_large_declaration_is_uploaded_in_fragments_and_staged() -> None:
         assert len((await ask_as_admin(world, DeployStack(last, upload=upload))).steps) == 6
         await trio.sleep(15)
         assert await list_results(world) == [ReleaseResult.SUCCEEDED]
-        assert await ask_as_admin(world, RemoveStack("shop")) and not world.checkers.store.stacks.list_parts("shop")
+        assert (await ask_as_admin(world, RemoveStack("shop"))).had_releases
+        assert not world.checkers.store.stacks.list_parts("shop")
 
     assert_no_violations("large", story)
 
