@@ -114,6 +114,8 @@ class User:
     quota: Quota | None = None
     access_tokens: tuple[AccessToken, ...] = ()
     logins: tuple[LoginRecord, ...] = ()
+    backdated_logins: tuple[str, ...] = ()
+    """The logins, as `login/ID`, that were made after `since` although their certificates are dated earlier."""
 
     @property
     def capped_resources(self) -> tuple[str, ...]:

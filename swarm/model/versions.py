@@ -287,7 +287,7 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, USER_ACCOUNTS_VERSION if change.object.people else FIRST_PROTOCOL_VERSION)
                 has_quotas = any(user.quota for user in change.object.people)
                 version = max(version, ACCESS_CONTROL_VERSION if has_quotas else FIRST_PROTOCOL_VERSION)
-                has_tokens = any(user.access_tokens for user in change.object.people)
+                has_tokens = any(user.access_tokens or user.backdated_logins for user in change.object.people)
                 version = max(version, ACCESS_TOKENS_VERSION if has_tokens else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Node) and change.object.spec.refuses:
                 version = max(version, REFUSED_PRIVILEGES_VERSION)

@@ -15,7 +15,7 @@ from swarm.model.objects import Cluster
 from swarm.model.users import AccessToken, CredentialUse, LoginRecord, User
 from swarm.plan.access import credential_usage as usage
 from swarm.plan.access import tokens
-from swarm.plan.user_logins import revoke_logins
+from swarm.plan.user_logins import BACKDATED_LOGINS_MAX, accept_login, is_login_revoked, revoke_logins
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 NOW = Instant(1_800_000_000.0)
@@ -140,3 +140,20 @@ def test_memory_is_bounded_and_keeps_the_dates_of_a_certificate() -> None:
     assert remembered.list_uses()[-1] == build_use("login/99", 500)
     remembered.retain_users([])
     assert remembered.list_uses() == ()
+
+
+@given(st.integers(100, 500), st.floats(0, 1000), st.integers(0, 300))
+def test_new_login_is_accepted_without_reviving_a_revoked_one(old_start: int, now: float, backdate_s: int) -> None:
+    # The first certificate starts at the cutoff, so it is the newest that can exist if the clock is behind.
+    revoked = revoke_logins(evolve(ANNA, since=Instant(old_start), backdated_logins=("login/old",)), Instant(now))
+    valid_from = Instant(now // 1 - backdate_s)
+    user = accept_login(revoked, "login/new", valid_from, can_exempt=True)
+    assert not is_login_revoked(user, "login/new", valid_from) and is_login_revoked(user, "login/old", old_start)
+    assert is_login_revoked(revoke_logins(user, Instant(now)), "login/new", valid_from)
+
+
+def test_exempted_logins_are_bounded_and_need_upgraded_managers() -> None:
+    full = evolve(ANNA, backdated_logins=tuple(map(str, range(BACKDATED_LOGINS_MAX))))
+    user = accept_login(full, "login/new", Instant(40.0), can_exempt=True)
+    assert user.backdated_logins == (*full.backdated_logins[1:], "login/new")
+    assert accept_login(ANNA, "login/new", Instant(40.0), can_exempt=False) == evolve(ANNA, since=Instant(40.0))

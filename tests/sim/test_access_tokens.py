@@ -26,6 +26,7 @@ from swarm.wire.messages.users import (
     CreateAccessToken,
     ExchangeAccessToken,
     ListUsers,
+    LogIn,
     RemoveUsers,
     RenewLogin,
     RevokeAccessTokens,
@@ -38,14 +39,14 @@ from tests.sim.test_audit import build_spec, read_log
 KEY = generate_key(bytes(KEY_RANDOM_BYTES))
 
 
-async def exchange(world: World, token: str, manager: str = "m1") -> Laptop:
-    """Exchange the token for a certificate, as a runner does."""
+async def exchange(world: World, token: str, manager: str = "m1", request_type: Any = ExchangeAccessToken) -> Laptop:
+    """Exchange the token for a certificate, as a runner or `swarm login` does."""
     ports, address = world.nodes[manager].ports, world.nodes[manager].machine.address
     assert ports is not None
     async with ports.open_net() as net:
         transport = await net.dial(address, anonymous=True, timeout_s=10)
         async with open_link_over_transport(transport, address) as link:
-            issued = await link.ask(ExchangeAccessToken(token, create_csr(KEY)), timeout_s=10)
+            issued = await link.ask(request_type(token, create_csr(KEY)), timeout_s=10)
     return Laptop(world, issued.name, Credentials(issued.pem, KEY, issued.root_pem))
 
 
@@ -184,5 +185,20 @@ def test_root_rotation_ends_tokens_and_login_records() -> None:
         await trio.sleep(30)
         (user,) = await world.ask("m1", ListUsers(), to="people")
         assert user.credentials == ()
+
+    assert run_world("1", story).violations == []
+
+
+def test_new_login_does_not_revive_a_revoked_login_whose_certificate_starts_at_the_same_time() -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        await trio.sleep(1 - world.nodes["m1"].machine.clock.now() % 1)  # the rest happens within one second
+        stolen = await log_in(world, "anna", UserRole.VIEWER)
+        invitation = await world.ask("m1", WriteUser("anna", is_new=False, revokes=True), to="people")
+        laptop = await exchange(world, invitation.token, request_type=LogIn)
+        assert await ask(laptop, ListServices()) == ()
+        assert "no longer valid" in await ask(stolen, ListServices())
+        await world.ask("m1", WriteUser("anna", is_new=False, revokes=True), to="people")
+        assert "no longer valid" in await ask(laptop, ListServices())
 
     assert run_world("1", story).violations == []

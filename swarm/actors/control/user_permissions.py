@@ -57,6 +57,7 @@ from swarm.plan.requests.refusals import (
     require_name_ownership,
     require_stack_ownership,
 )
+from swarm.plan.user_logins import is_login_revoked
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     alerts,
@@ -405,7 +406,9 @@ def authenticate_peer(view: StoreView, peer: Peer, now: float = 0.0) -> User:
     user = next((user for user in users if user.name == peer.node_id), None)
     if peer.token_id:  # the stored token decides, not the dates of the certificate
         require_valid_token(user, peer.token_id, now)
-    if user is None or (not peer.token_id and peer.valid_from and peer.valid_from < user.since):
+    if user is None or (
+        not peer.token_id and peer.valid_from and is_login_revoked(user, peer.credential, peer.valid_from)
+    ):
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
     return resolve_user(view, user)
 

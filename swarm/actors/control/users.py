@@ -43,7 +43,7 @@ from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE
 from swarm.plan.requests.transactions import list_older_managers
-from swarm.plan.user_logins import drop_credentials, needs_invitation
+from swarm.plan.user_logins import accept_login, needs_invitation, revoke_credentials
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -111,7 +111,7 @@ class UsersApi(OperatorApiActor):
             user = apply_user_request(cluster.people, request, now, format_author_name(view, self._get_author(turn)))
             token = ""
             if request.revokes:
-                user = evolve(drop_credentials(user), since=now)  # a stolen login may have created tokens
+                user = revoke_credentials(user, now)  # also the tokens, which a stolen login may have created
             if request.invites:
                 check_token_lifetime(request.expires_s)
                 user, token = issue_login_token(cluster, user, now + request.expires_s, self._manager.entropy)
@@ -174,10 +174,9 @@ class UsersApi(OperatorApiActor):
             cluster, can_record = require_cluster(view), not list_older_managers(view, ACCESS_TOKENS_VERSION)
             user = authenticate_token(cluster, request.token, self._clock.now())
             answer = await self._issue_certificate(cluster, request.csr_pem, user)
-            # An external CA may backdate the certificate to before `since`, which would make it look revoked.
             peer = parse_peer(answer.pem)
             valid_from, expires_at = Instant(peer.valid_from), Instant(peer.expires_at)
-            after = evolve(user, token="", token_until=Instant(0.0), since=min(user.since, valid_from))
+            after = accept_login(user, peer.credential, valid_from, can_exempt=can_record)
             if can_record:
                 use = CredentialUse(user.name, peer.credential, self._clock.now(), valid_from, expires_at)
                 after = apply_use(after, use)

@@ -15,6 +15,7 @@ from swarm.ca.identity import LOGIN_CREDENTIAL_PREFIX, TOKEN_CREDENTIAL_PREFIX
 from swarm.model.ids import Instant
 from swarm.model.users import CredentialUse, LoginRecord, User
 from swarm.plan.access.tokens import TOKENS_PER_USER_MAX
+from swarm.plan.user_logins import is_login_revoked
 
 STORED_USE_RESOLUTION_S = 3600.0
 LOGIN_RECORDS_MAX = 10
@@ -101,4 +102,5 @@ def strip_usage(user: User) -> User:
 
 
 def _is_current_login(user: User, use: CredentialUse) -> bool:
-    return use.credential.startswith(LOGIN_CREDENTIAL_PREFIX) and use.expires_at > 0 and use.valid_from >= user.since
+    is_login = use.credential.startswith(LOGIN_CREDENTIAL_PREFIX) and use.expires_at > 0
+    return is_login and not is_login_revoked(user, use.credential, use.valid_from)
