@@ -43,7 +43,7 @@ class ResolvedUser(User):
         else:
             claimants = _find_prefix_claimant(self.view, self.stacks, name)
         author = f"{USER_PREFIX}{self.name}"
-        return next((stack for stack in claimants if is_foreign_stack(self.view, self.stacks, stack, author)), "")
+        return next((stack for stack in claimants if self.view.stacks.is_foreign(stack, self.stacks, author)), "")
 
 
 def resolve_user(view: StoreView, user: User) -> User:
@@ -53,17 +53,9 @@ def resolve_user(view: StoreView, user: User) -> User:
     return ResolvedUser(**{**asdict(user, recurse=False), "view": view})
 
 
-def is_foreign_stack(view: StoreView, grants: Collection[str], stack: str, author: str = "") -> bool:
-    """Return True if the stack exists, is not among `grants`, and was created by somebody other than `author`."""
-    if stack.casefold() in map(str.casefold, grants):
-        return False
-    # Object names ignore case, so stacks whose names differ only in case compete for the same names.
-    return any(found.created_by not in ("", author) for found in view.stacks.list_ignoring_case(stack))
-
-
 def is_stack_covered(view: StoreView, owned_stacks: Collection[str], stack: str) -> bool:
     """Return True if a deployer owns `stack`, given the result of `list_owned_stacks` or a revision's confinement."""
-    return any(is_in_stack(stack, owned) for owned in owned_stacks) and not is_foreign_stack(view, owned_stacks, stack)
+    return any(is_in_stack(stack, owned) for owned in owned_stacks) and not view.stacks.is_foreign(stack, owned_stacks)
 
 
 def list_owned_stacks(view: StoreView, user: User) -> list[str]:
@@ -74,7 +66,7 @@ def list_owned_stacks(view: StoreView, user: User) -> list[str]:
         for stack in view.stacks.all()
         if stack.created_by == author
         and any(is_in_stack(stack.name, grant) for grant in user.stacks)
-        and not is_foreign_stack(view, user.stacks, stack.name, author)
+        and not view.stacks.is_foreign(stack.name, user.stacks, author)
     ]
     return [*dict.fromkeys(map(str.casefold, (*user.stacks, *created)))]
 

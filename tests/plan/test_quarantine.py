@@ -154,7 +154,7 @@ def test_directory_reports_a_failing_service_once_and_again_on_recovery(
         world.service(name)
     names = NetworkDirectory(lambda service_id, bug: told.append((service_id, type(bug).__name__)))
     with monkeypatch.context():
-        fails(directory, "_build_service_entries", lambda service: service.id == "bad")
+        fails(directory, "_build_service_entries", lambda view, service: service.id == "bad")
         for name in (*SERVICES, *SERVICES):
             names.update_service(world.store, ServiceId(name))
         assert told == [("bad", "Bug")]

@@ -43,6 +43,13 @@ class StackTable:
         """Return all stacks whose names equal `name` when case is ignored."""
         return self._folded.get(name.casefold(), {}).values()
 
+    def is_foreign(self, name: str, grants: Collection[str], author: str = "") -> bool:
+        """Return True if the stack exists, is not among `grants`, and was created by somebody other than `author`."""
+        if name.casefold() in map(str.casefold, grants):
+            return False
+        # Object names ignore case, so stacks whose names differ only in case compete for the same names.
+        return any(found.created_by not in ("", author) for found in self.list_ignoring_case(name))
+
     def all(self) -> Collection[Stack]:
         """Return a live view of all stacks, in order of creation."""
         return self._stacks.values()

@@ -22,6 +22,7 @@ from attrs import define, evolve, field
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN, compute_node_network, compute_node_number_max
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, make_revision_key
 from swarm.model.specs import NetworkAttachment, ServiceSpec
 from swarm.model.states import NodeState
@@ -149,7 +150,9 @@ class NetworkDirectory:
         """Update the entries of a service that was created, changed or deleted."""
         service = view.service(service_id)
         lines = (
-            () if service is None else self._build_entries_safely(service_id, lambda: _build_service_entries(service))
+            ()
+            if service is None
+            else self._build_entries_safely(service_id, lambda: _build_service_entries(view, service))
         )
         self._set_entries(service_id, lines)
 
@@ -389,28 +392,38 @@ def _extract_node_network_state(node: Node) -> tuple[NetworkPeer, bool]:
     return build_network_peer(node), node.status.state is NodeState.DOWN
 
 
-def _build_service_entries(service: Service) -> OwnedEntries:
+def _build_service_entries(view: StoreView, service: Service) -> OwnedEntries:
     spec, revision = service.spec, make_revision_key(service.id, service.revision)
     lines: list[tuple[str, NetworkEndpoint | NetworkPeer]] = []
     for use in spec.task.networks:
-        key, entry = use.name.casefold(), _build_service_endpoint(revision, spec, use)
+        key, entry = use.name.casefold(), _build_service_endpoint(view, revision, spec, use)
         lines.append((key, entry))
         if number := service.numbers.get(key):
             lines.append((key, evolve(entry, id=service.id, number=number)))
     return tuple(lines)
 
 
-def _build_service_endpoint(id: str, spec: ServiceSpec, attachment: NetworkAttachment) -> NetworkEndpoint:
+def _build_service_endpoint(
+    view: StoreView, id: str, spec: ServiceSpec, attachment: NetworkAttachment
+) -> NetworkEndpoint:
     """Return the service's entry on one network."""
     if spec.confinement is None:
         return NetworkEndpoint(id, spec.name, aliases=attachment.aliases, stack=find_stack(spec))
     stacks = spec.confinement.stacks
-    owners = tuple(sorted(stacks)) if belongs_to_stacks(attachment.name, stacks) else ()
+    owners = tuple(sorted(stacks)) if _is_own_network(view, attachment.name, stacks) else ()
     # An older node would resolve `aliases` for every client, so set them only where the stack cannot work without them.
     aliases = attachment.aliases if owners else ()
     return NetworkEndpoint(
         id, spec.name, aliases=aliases, stack=find_stack(spec), restricted_aliases=attachment.aliases, owners=owners
     )
+
+
+def _is_own_network(view: StoreView, name: str, stacks: Collection[str]) -> bool:
+    """Return whether the network belongs to the stacks of a confinement, and not to a foreign stack with their prefix."""
+    # Only the label counts. A claim by name can arise later, and these entries would not be rebuilt then.
+    network = view.networks.get_by_name(name)
+    label = "" if network is None else network.labels.get(STACK_LABEL, "")
+    return belongs_to_stacks(name, stacks) and not view.stacks.is_foreign(label, stacks)
 
 
 def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
@@ -428,19 +441,21 @@ def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
     for use in spec.task.networks:
         key = use.name.casefold()
         if task.is_live and task.one_off is None:
-            lines.append((key, _build_service_endpoint(make_revision_key(task.service_id, task.revision), spec, use)))
+            lines.append(
+                (key, _build_service_endpoint(view, make_revision_key(task.service_id, task.revision), spec, use))
+            )
         if node is not None:
             lines.append((key, build_network_peer(node)))
         task_address = addresses.get(key)
         if task_address is not None and task_address.address:
-            lines.append((key, _build_task_endpoint(task, spec, use, task_address)))
+            lines.append((key, _build_task_endpoint(view, task, spec, use, task_address)))
     return tuple(lines)
 
 
 def _build_task_endpoint(
-    task: Task, spec: ServiceSpec, attachment: NetworkAttachment, task_address: TaskAddress
+    view: StoreView, task: Task, spec: ServiceSpec, attachment: NetworkAttachment, task_address: TaskAddress
 ) -> NetworkEndpoint:
-    status, entry = task.status, _build_service_endpoint(task.id, spec, attachment)
+    status, entry = task.status, _build_service_endpoint(view, task.id, spec, attachment)
     is_confined = spec.confinement is not None
     hostname = status.hostname if entry.owners or not is_confined else ""
     return evolve(

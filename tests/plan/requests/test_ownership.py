@@ -20,6 +20,7 @@ from swarm.model.states import FileKind, Role
 from swarm.model.users import User, UserRole, is_granted, owns_name, owns_stack
 from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.images.access import find_local_image_refusal
+from swarm.plan.networks.directory import _build_service_entries
 from swarm.plan.ownership import list_owned_stacks, resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.authorization import authorize_changes, find_author
@@ -168,6 +169,15 @@ def test_foreign_stack_is_excluded_from_quota_secret_names_and_images():
     assert filter_reply(anna, GetNames("secret"), ("shop_key", "shop_password", "shop_prod_key")) == ("shop_key",)
     assert "belongs to the stack shop_prod" in find_local_image_refusal(cluster.store, stacks, "x", ["shop_prod-web"])
     assert not find_local_image_refusal(cluster.store, stacks, "x", ["shop_test-web"])
+
+
+@pytest.mark.parametrize(("creator", "owners"), [(ADMIN, ()), (DEPLOYER, ("shop", "shop_prod"))])
+def test_aliases_on_the_attachable_network_of_a_foreign_stack_stay_private(creator, owners):
+    cluster = ShopCluster().deploy_production(creator)
+    cluster.apply((Create(Network("shop_prod_edge", 10, "10.74.0.0/16", labels=PROD, is_attachable=True)),))
+    cluster.deploy(DEPLOYER, build(task={"networks": (NetworkAttachment("shop_prod_edge", ("api.example.com",)),)}))
+    entries = _build_service_entries(cluster.store, cluster.store.get_service_by_name("shop_web"))
+    assert {(entry.owners, bool(entry.aliases)) for _, entry in entries} == {(owners, bool(owners))}
 
 
 def test_only_a_new_label_registers_a_stack():
