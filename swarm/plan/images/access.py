@@ -19,6 +19,7 @@ from swarm.model.specs import ContainerSpec, ServiceSpec, SharedName
 from swarm.model.store.view import StoreView
 from swarm.model.users import User
 from swarm.plan.images.needs import extract_digest
+from swarm.plan.networks.stacks import belongs_to_stacks, find_stack
 from swarm.plan.ownership import is_stack_covered, list_owned_stacks
 
 STACK_NAME_SEPARATORS = ("-", "_", "/")
@@ -159,8 +160,8 @@ def may_assign_image_name(view: StoreView, image: str) -> bool:
         if repository in used and _normalize_image_name(used) == name
     ]
     deployers = [spec.confinement.stacks for spec, used in uses if used == digest and spec.confinement is not None]
-    unpinned = [spec.name.casefold() for spec, used in uses if not used]
-    return all(_is_within_stacks(service, stacks) for service in unpinned for stacks in deployers)
+    unpinned = [spec for spec, used in uses if not used]
+    return all(_is_own_service(view, spec, stacks) for spec in unpinned for stacks in deployers)
 
 
 def _list_image_uses(view: StoreView) -> Iterator[tuple[ServiceSpec, str]]:
@@ -180,6 +181,6 @@ def _list_stack_image_prefixes(stack: str) -> tuple[str, ...]:
     return tuple([stack + separator for separator in STACK_NAME_SEPARATORS])
 
 
-def _is_within_stacks(name: str, stacks: Collection[str]) -> bool:
-    """Return whether the name of a stack or service is covered by one of `stacks`, as in `model.people.owns`."""
-    return any(name == stack or name.startswith(f"{stack}_") for stack in stacks)
+def _is_own_service(view: StoreView, spec: ServiceSpec, stacks: Collection[str]) -> bool:
+    """Return whether the service belongs to the stacks of a confinement."""
+    return belongs_to_stacks(spec.name, stacks) and not view.stacks.is_foreign(find_stack(spec), stacks)

@@ -25,12 +25,13 @@ from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input, truncate_input
-from swarm.model.users import User, UserRole, is_in_stack
+from swarm.model.users import User, UserRole, is_granted, is_in_stack, owns_name
 from swarm.model.versions import IMAGE_UPLOADS_VERSION
 from swarm.plan.formatting import format_size
 from swarm.plan.images.access import find_owner_stack, list_stacks, make_image_name_test
 from swarm.plan.images.needs import find_image_consumers
 from swarm.plan.images.platforms import can_run_image, make_platform_error
+from swarm.plan.ownership import resolve_user
 
 UPLOAD_NAME_LENGTH_MAX = 200
 """The maximum length of an uploaded image's name. Names are part of node descriptions, whose size is limited."""
@@ -241,7 +242,7 @@ def find_image_by_name(view: StoreView, name: str, service: str) -> str:
     """
     wanted = to_familiar_name(name)
     owner = find_owner_stack(name, list_stacks(view))
-    accepts_uploads = not owner or is_in_stack(service.casefold(), owner)
+    accepts_uploads = not owner or _accepts_uploads(view, service, owner)
     candidates = [
         (shared.shared_at, image.digest)
         for image in _iter_hosted_images(view)
@@ -251,6 +252,16 @@ def find_image_by_name(view: StoreView, name: str, service: str) -> str:
     newest = max(candidates, default=(0.0, ""))
     # Older nodes report no time. Guessing among several such builds could deploy an outdated one.
     return newest[1] if newest[0] or len({digest for _, digest in candidates}) == 1 else ""
+
+
+def _accepts_uploads(view: StoreView, service: str, stack: str) -> bool:
+    """Return whether an upload under a name of `stack` may be used for the service.
+
+    A service of `shop_prod` does not use the uploads of `shop` if none of the deployers of `shop` owns the service.
+    """
+    users = () if view.cluster is None else view.cluster.people
+    uploaders = [resolve_user(view, user) for user in users if is_granted(user, stack)]
+    return is_in_stack(service, stack) and (not uploaders or any(owns_name(user, service) for user in uploaders))
 
 
 def _iter_hosted_images(view: StoreView) -> Iterator[HostedImage]:

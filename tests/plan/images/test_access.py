@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, NodeId, RevisionNumber, ServiceId, Version
@@ -10,6 +11,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, Node, Revision, Service
 from swarm.model.specs import ContainerSpec, HostedImage, NodeDescription, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
+from swarm.model.stacks import Stack
 from swarm.model.store.store import Store
 from swarm.model.users import User, UserRole
 from swarm.plan.images.access import (
@@ -110,4 +112,15 @@ def test_only_an_admins_revision_adds_an_offered_name() -> None:
 def test_deployer_cannot_reassign_a_name_another_stack_uses_without_a_digest(user: str, is_assigned: bool) -> None:
     image = f"myapp:latest@{NEUTRAL}"
     store = make_store(make_spec("shop_x", image, "shop"), make_spec(user, "myapp"))
+    assert may_assign_image_name(store, image) is is_assigned
+
+
+@pytest.mark.parametrize(("creator", "is_assigned"), [("@admin", False), ("", True)])
+def test_deployer_cannot_reassign_a_name_that_a_foreign_stack_with_their_prefix_uses(
+    creator: str, is_assigned: bool
+) -> None:
+    image = f"myapp:latest@{NEUTRAL}"
+    member = evolve(make_spec("shop_prod_web", "myapp"), labels={STACK_LABEL: "shop_prod"})
+    store = make_store(make_spec("shop_x", image, "shop"), member)
+    store.apply([(Create(Stack("shop_prod", creator)),)], Version(store.version + 1))
     assert may_assign_image_name(store, image) is is_assigned

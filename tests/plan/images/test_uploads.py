@@ -24,6 +24,7 @@ from swarm.model.specs import (
     SharedName,
     TaskSpec,
 )
+from swarm.model.stacks import Stack
 from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.store import Store
@@ -113,6 +114,12 @@ def test_only_admins_upload_under_other_names(name: str) -> None:
 @pytest.mark.parametrize("user", ["vi", "removed"])
 def test_demoted_or_removed_user_cannot_upload(user: str) -> None:
     expect_error(lambda: uploads.find_uploading_deployer(make_store(), user, "shop"), ErrorCode.DENIED, "no longer")
+
+
+@pytest.mark.parametrize(("creator", "is_used"), [("@ann", False), ("@dan", False), ("@bob", True), ("", True)])
+def test_upload_is_not_used_by_a_stack_that_is_foreign_to_the_uploaders(creator: str, is_used: bool) -> None:
+    store = make_store(make_node("a", make_image(1, "nginx:latest")), Stack("nginx_prod", creator))
+    assert bool(uploads.find_image_by_name(store, "nginx", "nginx_prod_proxy")) is is_used
 
 
 def test_upload_under_a_public_name_affects_no_other_stack() -> None:
