@@ -288,7 +288,8 @@ def collect_garbage(view: StoreView, name: str, now: Instant) -> tuple[Transacti
 def delete_stack(view: StoreView, name: str) -> Transaction:
     """Return the transaction that deletes a stack's history. It is empty if there is nothing to delete.
 
-    The stack object says who owns the name, so it stays for as long as any of its objects or volumes exists.
+    The stack object says who owns the name, so it stays for as long as it claims anything: a labeled object, or a volume
+    or unlabeled object that is named after it, such as an external secret.
     """
     stack, releases = view.stacks.get(name), view.stacks.list_releases(name)
     if stack is None:
@@ -298,13 +299,15 @@ def delete_stack(view: StoreView, name: str) -> Transaction:
         *delete_parts(dict.fromkeys(id for release in releases for id in release.parts)),
     )
     if not has_labeled_objects(view, name) and not any(
-        is_in_stack(volume, name) for volume in _list_volume_names(view)
+        is_in_stack(other, name) for other in _list_unlabeled_names(view)
     ):
         return (*deletions, Delete(Kind.STACK, name, stack.version))
     emptied = evolve(stack, release=0, applied=(), services=(), recorded_version=view.version)
     return (*deletions, Update(emptied)) if releases else ()
 
 
-def _list_volume_names(view: StoreView) -> Iterator[str]:
+def _list_unlabeled_names(view: StoreView) -> Iterator[str]:
+    yield from (network.name for network in view.networks.all() if STACK_LABEL not in network.labels)
+    yield from (file.name for file in view.files.all() if STACK_LABEL not in file.labels)
     yield from (volume.name for volume in view.volumes.all())
     yield from (volume.id for volume in view.volumes.of_drivers.all())

@@ -87,7 +87,7 @@ class ReleasesMemory:
     quiet_since: dict[str, tuple[object, Instant]] = field(factory=dict)
     """For each stack with an unrecorded change, that change and the time at which it was first seen."""
     without_services: set[str] = field(factory=set)
-    """The stacks that may be waiting for the removal of a volume before they are deleted."""
+    """The stacks that may be waiting for the removal of a volume or an unlabeled object before they are deleted."""
     postponed: set[str] = field(factory=set)
     """The stacks that are not planned until all managers know releases."""
 
@@ -132,8 +132,8 @@ class ReleasesPlanner:
                 for attempt in memory.attempts.values():
                     attempt.monitor.mark_changed()
                 return sorted({*memory.attempts, *memory.postponed})
-        is_volume_removal = event.kind in (Kind.VOLUME, Kind.DRIVER_VOLUME) and event.after is None
-        return sorted(memory.without_services) if is_volume_removal else ()
+        is_removal = event.after is None and event.kind in (Kind.VOLUME, Kind.DRIVER_VOLUME, Kind.NETWORK, Kind.FILE)
+        return sorted(memory.without_services) if is_removal else ()
 
     def plan(
         self, view: StoreView, keys: Collection[str], memory: ReleasesMemory, now: Instant, ids: IdGenerator

@@ -21,13 +21,13 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.specs.networks import NetworkSpec
-from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackPart
+from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackFile, StackPart
 from swarm.model.states import FileKind, Role, UpdateOrder, UpdateState
 from swarm.model.store.store import Store
 from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.images.needs import filter_needed_references, find_image_consumers
 from swarm.plan.images.views import list_cluster_images
-from swarm.plan.requests.secrets import remove_files
+from swarm.plan.requests.secrets import create_file, remove_files
 from swarm.plan.requests.services import create_service, start_run
 from swarm.plan.stacks import history
 from tests.plan.stacks.world import (
@@ -309,6 +309,20 @@ def test_stack_is_deleted_with_its_last_object_and_volume() -> None:
     world.commit(Delete(Kind.VOLUME, "shop_data"))
     world.pass_time(10)
     assert world.store.stacks.dump() == [] and history.delete_stack(world.store, "shop") == ()
+
+
+def test_removed_stack_keeps_protecting_an_external_secret_that_is_named_after_it() -> None:
+    world = make_shop()
+    world.commit(*create_file(world.store, StackFile(FileKind.SECRET, "shop_key", b"1"), world.now))
+    for stored in world.store.stacks.list_services("shop"):
+        world.remove(stored.spec.name)
+    world.pass_time(10)
+    world.commit(*remove_files(world.store, FileKind.SECRET, ["shop_pw"]))
+    world.pass_time(10)
+    assert list_history(world) == [] and world.store.stacks.get("shop") is not None
+    world.commit(*remove_files(world.store, FileKind.SECRET, ["shop_key"]))
+    world.pass_time(10)
+    assert world.store.stacks.dump() == []
 
 
 def test_running_release_survives_a_snapshot() -> None:
