@@ -48,10 +48,12 @@ from swarm.wire.messages import (
     doctor,
     events,
     exec,
+    image_uploads,
     images,
     names,
     networks,
     node,
+    one_off,
     overview,
     rebalance,
     roots,
@@ -173,6 +175,8 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (names.GetNames(what) for what in ("service", "secret", "config", "volume"))
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
     yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
+    yield from (images.LookUpImage("bank-web"), users.CreateAccessToken("viewer", 3600))
+    yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
     yield alerts.ListAlerts(includes_resolved=True)
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
@@ -196,6 +200,9 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield csi_volumes.CreateCsiVolume(CsiVolumeSpec("shop_disk", "disk"))
     yield csi_volumes.UpdateCsiVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)
+    yield from (image_uploads.UploadImage("shop-web"), image_uploads.SendLayerChunk("upload", "layer", b""))
+    yield from (image_uploads.CompleteUpload("upload"), images.SpreadImage(f"sha256:{'1' * 64}"))
+    yield from (one_off.RemoveOneOffTask(task.id) for task in [*world.checkers.store.tasks()][:1])
     declaration = declare_stack("shop", "shop_stack_key")
     yield from (stacks.UploadStackFragment(declaration), stacks.DeployStack(declaration))
     yield from (stacks.RollbackStack("shop"), stacks.RemoveStack("shop"))
