@@ -215,5 +215,6 @@ def test_one_off_process_task(cluster: LocalCluster) -> None:
     check_one_off_task(cluster, "web")
 
 
+@pytest.mark.needs("engine")
 def test_one_off_container_task(cluster: LocalCluster, containers: str) -> None:
     check_one_off_task(cluster, containers)
