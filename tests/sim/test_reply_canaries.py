@@ -175,7 +175,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (names.GetNames(what) for what in ("service", "secret", "config", "volume"))
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
     yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
-    yield from (images.LookUpImage("bank-web"), users.CreateAccessToken("viewer", 3600))
+    yield from (images.LookUpImage("bank-web", "bank_web"), users.CreateAccessToken("viewer", 3600))
     yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
     yield alerts.ListAlerts(includes_resolved=True)
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
