@@ -27,12 +27,12 @@ IMAGE = UploadImage("shop-web", DIGEST, (DIGEST,), Platform("amd64", "linux"))
 TIMEOUT_S = 60
 
 
-async def boot_with_one_engine(world: World) -> list[SimImageMover]:
-    """Start three managers without engines and a worker with one. Return the worker's transfer services."""
+async def boot_with_one_engine(world: World, host: str = "w1") -> list[SimImageMover]:
+    """Start three managers and a worker, of which only `host` has an engine. Return its transfer services."""
     movers = []
 
     def make_executors(machine: SimMachine) -> Iterable[Executor]:
-        if not machine.name.startswith("w"):
+        if machine.name != host:
             return simulated_executors(machine)
         executor = SharingExecutor(machine, world)
         movers.append(executor.mover)
@@ -69,6 +69,34 @@ async def upload_and_deploy(world: World) -> None:
 
 def test_deployer_uploads_through_a_manager_without_an_engine() -> None:
     assert_no_violations("1", upload_and_deploy)
+
+
+async def upload_across_elections(world: World) -> None:
+    movers = await boot_with_one_engine(world, "m2")  # the client's manager, so that no crashed node relays the upload
+    async with log_in(world, UserRole.DEPLOYER) as deployer:
+        uploads = deployer.ref("uploads")
+        async with uploads.stream(IMAGE) as tickets:
+            ticket = await tickets.receive()
+            # The client's manager has no quorum for a while, so the upload ends when there is no leader.
+            for name in ("m1", "m3"):
+                await world.crash(name)
+            await trio.sleep(5)
+            await uploads.ask(SendLayerChunk(ticket.upload_id, DIGEST, b"", is_last=True), timeout_s=TIMEOUT_S)
+
+            async def restart_managers() -> None:
+                await trio.sleep(20)
+                for name in ("m1", "m3"):
+                    world.start(name)
+
+            world.start_soon(restart_managers)
+            assert await uploads.ask(CompleteUpload(ticket.upload_id), timeout_s=2 * TIMEOUT_S) == DIGEST
+        assert await deployer.ref("images").ask(LookUpImage("shop-web", "shop_web"), timeout_s=TIMEOUT_S) == DIGEST
+    await world.converge(within_s=60)
+    assert not movers[-1].uploads
+
+
+def test_upload_survives_a_leader_change() -> None:
+    assert_no_violations("1", upload_across_elections)
 
 
 async def interrupt_uploads(world: World) -> None:

@@ -57,11 +57,11 @@ CHUNK_TIMEOUT_S = 60.0
 IMPORT_TIMEOUT_S = 1800.0
 """Seconds that the receiving node may take to unpack an image and to compress its new layers."""
 LEADER_TIMEOUT_S = 40.0
-_REPEATABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED})
+"""Seconds to wait for one attempt of a request to the leader."""
+LEADER_WAIT_S = 60.0
+"""Seconds for which a failed request to the leader is retried, so that an election does not discard an upload."""
 LEADER_RETRY_DELAY_S = 0.5
-"""Seconds between attempts. A new leader refuses requests until its actors have started."""
-LEADER_ATTEMPTS_MAX = 3
-"""The maximum number of attempts for a request to the leader. Both such requests can safely be repeated."""
+_RETRYABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED, ErrorCode.TIMEOUT})
 
 
 @define(eq=False)
@@ -162,15 +162,15 @@ class UploadRelay(Actor):
             upload.is_busy, upload.idle_scope.deadline = False, trio.current_time() + UPLOAD_IDLE_TIMEOUT_S
 
     async def _ask_leader(self, request: Request[R]) -> R:
-        leader = self._node.router.local("images")
-        for _ in range(LEADER_ATTEMPTS_MAX - 1):
+        """Send an idempotent request to the leader, waiting for a new leader if necessary."""
+        leader, deadline = self._node.router.local("images"), trio.current_time() + LEADER_WAIT_S
+        while True:
             try:
                 return await leader.ask(request, timeout_s=LEADER_TIMEOUT_S)
             except SwarmError as error:
-                if error.code not in _REPEATABLE_CODES:
+                if error.code not in _RETRYABLE_CODES or trio.current_time() >= deadline:
                     raise
             await trio.sleep(LEADER_RETRY_DELAY_S)
-        return await leader.ask(request, timeout_s=LEADER_TIMEOUT_S)
 
     # --- other managers' requests ------------------------------------------------------------------------------------
     @handles(OpenUploadOnNode)

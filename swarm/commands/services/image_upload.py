@@ -25,11 +25,11 @@ from swarm.wire.messages.image_uploads import (
     UploadTicket,
 )
 
-OPEN_TIMEOUT_S = 120.0
-"""Seconds to wait for an upload to be accepted. The receiving node may have to start its transfer process."""
+OPEN_TIMEOUT_S = 180.0
+"""Seconds to wait for an upload to be accepted. This allows for an election, and for the transfer process to start."""
 CHUNK_TIMEOUT_S = 300.0
 """Seconds to wait for a chunk to be stored. This allows for a link of 30 kbit/s."""
-IMPORT_TIMEOUT_S = 1900.0
+IMPORT_TIMEOUT_S = 2000.0
 """Seconds to wait for the import. The manager gives up slightly earlier, with a more specific error."""
 COMPRESSION_LEVEL = 3
 """The zlib level. Higher levels save little and are slower than most uplinks."""
