@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import zlib
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -48,6 +49,9 @@ PENDING_REPOSITORY = f"{PINNED_IMAGE_HOST}/uploads/pending"
 """The repository of the temporary tag that keeps an image in the engine while it is being imported."""
 CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_MEDIA_TYPE = "application/vnd.oci.image.layer.v1.tar"
+_COMPRESSION_MAGIC_PATTERN = re.compile(rb"\x1f\x8b\x08|BZh|\xfd7zXZ\x00|\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
+"""Matches the start of gzip, bzip2, xz and zstd data, and of a skippable zstd frame."""
+_COMPRESSION_MAGIC_BYTES_MAX = 6
 
 
 class UploadRejected(Exception):
@@ -67,6 +71,8 @@ class _Upload:
     files: dict[str, BlobUpload] = field(factory=dict)
     """The layers that have begun to arrive, by digest."""
     verified: set[str] = field(factory=set)
+    head: bytes = b""
+    """The first bytes of the layer that is arriving."""
     size_bytes: int = 0
 
 
@@ -139,7 +145,15 @@ class ImageUploads:
         layer = request.layer
         if layer not in upload.missing or layer in upload.verified:
             raise UploadRejected("the upload sent a layer that was not requested")
+        if layer not in upload.files and len(upload.files) > len(upload.verified):
+            # Each incomplete layer holds a file descriptor.
+            raise UploadRejected("the upload began a layer before the previous one was complete")
         data = decompress_chunk(request.data)
+        # The engine detects compression by content, whatever the media type says. It would unpack such a layer before
+        # it verifies the digest, far beyond the sizes that are checked here.
+        upload.head = (upload.head + data[:_COMPRESSION_MAGIC_BYTES_MAX])[:_COMPRESSION_MAGIC_BYTES_MAX]
+        if _COMPRESSION_MAGIC_PATTERN.match(upload.head):
+            raise UploadRejected(f"layer {layer} is compressed; it must be a plain tar archive")
         upload.size_bytes += len(data)
         if upload.size_bytes > UPLOAD_BYTES_MAX:
             raise UploadRejected(f"the image's new layers exceed the limit of {UPLOAD_BYTES_MAX // 1024**3} GiB")
@@ -155,6 +169,7 @@ class ImageUploads:
             if upload.files[layer].finish() != layer:
                 raise UploadRejected(f"the data of layer {layer} does not match its digest")
             upload.verified.add(layer)
+            upload.head = b""
 
     def _require_disk_space(self, chunk_bytes: int, engine_directory: Path) -> None:
         """Raise `BlobDiskFull` unless all uploads in progress could be imported without using the reserved space."""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import bz2
+import gzip
 import hashlib
 import json
+import lzma
 import os
 import zlib
 from pathlib import Path
@@ -12,6 +15,7 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.commands.services.image_archive import LocalImage, export_image, find_local_image
 from swarm.executors.docker.connection.engine import Engine
@@ -63,6 +67,27 @@ async def test_bad_chunk_ends_the_upload_and_leaves_no_file(tmp_path: Path, laye
     with pytest.raises(UploadRejected, match=text):
         await receiver.write(transfer.WriteUpload("u", layer, data, is_last=True))
     assert not receiver.has_work and not [*(tmp_path / "layers").iterdir()]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [gzip.compress(DATA), bz2.compress(DATA), lzma.compress(DATA), b"\x28\xb5\x2f\xfd...", b"\x5a\x2a\x4d\x18..."],
+    ids=["gzip", "bzip2", "xz", "zstd", "skippable zstd frame"],
+)
+async def test_compressed_layer_is_rejected_because_its_size_is_unknown(tmp_path: Path, data: bytes) -> None:
+    receiver, layer = make_uploads(tmp_path), f"sha256:{hashlib.sha256(data).hexdigest()}"
+    await receiver.begin(evolve(BEGIN, layers=(layer,)))
+    await receiver.write(transfer.WriteUpload("u", layer, zlib.compress(data[:1])))
+    with pytest.raises(UploadRejected, match="is compressed"):
+        await receiver.write(transfer.WriteUpload("u", layer, zlib.compress(data[1:]), is_last=True))
+
+
+async def test_upload_has_only_one_open_file(tmp_path: Path) -> None:
+    receiver, other = make_uploads(tmp_path), f"sha256:{'0' * 64}"
+    await receiver.begin(evolve(BEGIN, layers=(LAYER, other)))
+    await receiver.write(transfer.WriteUpload("u", LAYER, zlib.compress(DATA)))
+    with pytest.raises(UploadRejected, match="before the previous one was complete"):
+        await receiver.write(transfer.WriteUpload("u", other, zlib.compress(DATA)))
 
 
 async def test_layer_that_another_upload_has_sent_must_be_sent_again(tmp_path: Path) -> None:
