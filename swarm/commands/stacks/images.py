@@ -100,7 +100,7 @@ def _resolve_images(
                     pinned = _pin_fresh_build(context, spec, plan)
                 else:
                     pinned = resolve_image(context, spec, silent, plan_only=plan)
-                    pinned = _require_earlier_build(context, stack, pinned) if image in built else pinned
+                    pinned = _require_earlier_build(context, stack, pinned, plan) if image in built else pinned
                 resolved[image] = get_container(pinned).image
             spec = replace_image(spec, resolved[image])
         yield spec
@@ -114,18 +114,20 @@ def _pin_fresh_build(context: Context, spec: ServiceSpec, plan: bool) -> Service
     return resolve_image(context, spec, set(), ImageFrom.HERE, plan_only=plan)
 
 
-def _require_earlier_build(context: Context, stack: Stack, spec: ServiceSpec) -> ServiceSpec:
+def _require_earlier_build(context: Context, stack: Stack, spec: ServiceSpec, plan: bool) -> ServiceSpec:
     """Return the spec of a service that has a `build` section, pinned to a digest. Exit with an error if its image
-    exists nowhere.
+    exists nowhere. A dry run only warns, because it often runs before the build.
     """
     image = get_container(spec).image
     pinned = spec if "@" in image else pin_cluster_image(context, spec)
-    if pinned is None:
-        exit_with_error(
-            f"image {image} is not on this machine, and no registry has it, nor does the cluster",
-            hint=f"run `docker compose -p {stack.name} build`, or add --build",
-        )
-    return pinned
+    if pinned is not None:
+        return pinned
+    text = f"image {image} is not on this machine, and no registry has it, nor does the cluster"
+    build_command = f"`docker compose -p {stack.name} build`"
+    if not plan:
+        exit_with_error(text, hint=f"run {build_command}, or add --build")
+    output.note(f"warning: {text}; the deploy will fail unless you run {build_command} or add --build")
+    return pin_planned_digest(spec)
 
 
 def _omit_unchanged_logins(context: Context, stack: Stack, services: Sequence[Service]) -> Iterator[ServiceSpec]:

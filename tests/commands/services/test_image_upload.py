@@ -87,6 +87,21 @@ def test_machine_without_the_build_deploys_the_pushed_image(monkeypatch: pytest.
 
 
 @pytest.mark.usefixtures("uploaded")
+def test_plan_works_before_the_first_build(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    def refuse(*_: object) -> str:
+        raise ExecutorError("not found")
+
+    monkeypatch.setattr(archive, "find_local_image", lambda _: None)
+    monkeypatch.setattr(image_pulls, "resolve_image_digest", refuse)
+    monkeypatch.setattr(Login, "ask_or_raise", lambda *_: "")
+    text = "services: {web: {build: .}}"
+    assert list_digests(text, ResolveImagePolicy.ALWAYS, build=False, plan=True) == [PLANNED_DIGEST]
+    assert "the deploy will fail unless" in capsys.readouterr().err
+    with pytest.raises(SystemExit):
+        list_digests(text, ResolveImagePolicy.ALWAYS, build=False)
+
+
+@pytest.mark.usefixtures("uploaded")
 def test_failed_lookup_does_not_fall_back_to_the_registry(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise SwarmError(ErrorCode.UNAVAILABLE, "no leader")
