@@ -188,6 +188,8 @@ class BeginUpload(TransferRequest[MissingLayers]):
     platform: Platform
     reusable: tuple[str, ...] = ()
     """The digests of the images whose layers the upload may reuse."""
+    deployer: str = ""
+    """The uploader's name, or an empty string for an admin."""
 
 
 @frozen

@@ -57,6 +57,9 @@ async def upload_and_deploy(world: World) -> None:
             assert await uploads.ask(CompleteUpload(ticket.upload_id), timeout_s=TIMEOUT_S) == DIGEST
         images = deployer.ref("images")
         assert await images.ask(LookUpImage("shop-web", "shop_web"), timeout_s=TIMEOUT_S) == DIGEST
+        for link, digest in ((deployer, DIGEST), (admin, "")):  # a stack that the admin creates is not the deployer's
+            lookup = LookUpImage("shop-web", "shop_prod_web", "shop_prod")
+            assert await link.ref("images").ask(lookup, timeout_s=TIMEOUT_S) == digest
         assert await images.ask(SpreadImage(DIGEST), timeout_s=TIMEOUT_S) == ("w1",)
         spec = ServiceSpec("shop_web", TaskSpec(ContainerSpec(f"shop-web:latest@{DIGEST}")))
         await deployer.ref("control").ask(CreateService(spec), timeout_s=TIMEOUT_S)

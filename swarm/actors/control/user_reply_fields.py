@@ -439,7 +439,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.DiskSpace: _build_field_rules("path size_bytes free_bytes inodes free_inodes"),
     specs.TunnelKey: _build_field_rules("generation public"),
     specs.HostedImage: _build_field_rules("digest name size_bytes platform names"),
-    specs.SharedName: _build_field_rules("name shared_at is_uploaded"),
+    specs.SharedName: _build_field_rules("name shared_at is_uploaded deployer"),
     specs.StandaloneContainer: _build_field_rules("id network names address address_ipv6"),
     NodeStatus: _build_field_rules("state address since", message=filter_text),
     ManagerStatus: _build_field_rules("raft_id address"),

@@ -212,7 +212,8 @@ class ImagesActor(OperatorApiActor):
             for node in view.nodes() if evicted and not request.plan_only else ():
                 if digests := tuple([image.digest for image in node.description.images if image.digest in evicted]):
                     self._send_image_instructions(node.id, api.ImageInstructions(forget=digests))
-            return UploadAssignment(target.node_id, tuple([one for one in target.reusable if one not in evicted]))
+            reusable = tuple([digest for digest in target.reusable if digest not in evicted])
+            return UploadAssignment(target.node_id, reusable, "" if deployer is None else deployer.name)
 
         self._serve_read(turn, False, build_reply)
 
@@ -243,7 +244,10 @@ class ImagesActor(OperatorApiActor):
     @handles(api.LookUpImage)
     def look_up_image(self, request: api.LookUpImage, turn: Turn[str]) -> None:
         """Resolve an image name to the digest of an image that the cluster has."""
-        self._serve_read(turn, False, lambda view: find_image_by_name(view, request.image, request.service))
+        author = self._get_author(turn)
+        self._serve_read(
+            turn, False, lambda view: find_image_by_name(view, request.image, request.service, request.stack, author)
+        )
 
     # --- logins ----------------------------------------------------------------------------------------------------
     @handles(api.GetRegistryLogin)

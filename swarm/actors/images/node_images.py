@@ -387,9 +387,15 @@ class NodeImages:
         """Start an upload, pass its ticket to `on_ticket`, and keep it open until this call is canceled. Raises
         `SwarmError`.
         """
-        upload_id, image = opening.upload_id, opening.image
+        upload_id, image, assignment = opening.upload_id, opening.image, opening.assignment
         begin = transfer.BeginUpload(
-            upload_id, image.name, image.image_id, image.layers, image.platform, opening.assignment.reusable
+            upload_id,
+            image.name,
+            image.image_id,
+            image.layers,
+            image.platform,
+            assignment.reusable,
+            assignment.deployer,
         )
         try:
             missing = await self._run_upload_step(begin)

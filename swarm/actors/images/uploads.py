@@ -40,7 +40,6 @@ from swarm.wire.messages.image_uploads import (
     PublishUpload,
     RelayLayerChunk,
     SendLayerChunk,
-    UploadAssignment,
     UploadImage,
     UploadTicket,
 )
@@ -136,7 +135,7 @@ class UploadRelay(Actor):
                 assignment = await self._ask_leader(AssignUpload(image.name, image.platform, user, image.plan_only))
                 upload.node_id = assignment.node_id
                 if image.sends_all:
-                    assignment = UploadAssignment(assignment.node_id, ())
+                    assignment = evolve(assignment, reusable=())
                 request = OpenUploadOnNode(upload_id, assignment, image)
                 if await self._open_route(request, sink, manager.list_manager_actors(UPLOADS_ACTOR_NAME)):
                     return

@@ -30,6 +30,7 @@ from swarm.model.image import (
     get_registry_host,
     is_immutable_reference,
 )
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -122,9 +123,9 @@ def uses_login(context: Context) -> bool:
 
 def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None:
     """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
-    image = get_container(spec).image
+    image, stack = get_container(spec).image, spec.labels.get(STACK_LABEL, "")
     try:
-        digest = context.ask_or_raise(LookUpImage(image, spec.name), DAEMON_REQUEST_TIMEOUT_S)
+        digest = context.ask_or_raise(LookUpImage(image, spec.name, stack), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if error.code is not ErrorCode.INVALID:
             fail(error)  # Continuing could deploy a registry's image in place of the cluster's.

@@ -33,6 +33,8 @@ class SharedName:
     """The time at which the image was last shared under this name, in seconds since the epoch; 0 if unknown."""
     is_uploaded: bool = False
     """Whether the image was uploaded over a login. Engines never tag an image with such a name."""
+    deployer: str = ""
+    """The name of the deployer who last uploaded the image under this name. Empty if an admin shared it."""
 
 
 @frozen(weakref_slot=False)

@@ -6,7 +6,7 @@ Three rules keep the stacks apart:
 - An upload reuses only layers of images that the uploader may run. Every other layer must be sent, so knowing a digest
   gives access to nothing, and the reply does not reveal what other stacks have.
 - An uploaded image is never tagged in an engine (`access.may_assign_image_name`), and its name resolves only for the
-  services of the stack that the name belongs to (`find_image_by_name`).
+  services of the stack that the name belongs to, if the uploader may deploy them (`find_image_by_name`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input, truncate_input
-from swarm.model.users import User, UserRole, is_granted, is_in_stack, owns_name
+from swarm.model.users import USER_PREFIX, User, UserRole, is_in_stack, owns_name, owns_stack
 from swarm.model.versions import IMAGE_UPLOADS_VERSION
 from swarm.plan.formatting import format_size
 from swarm.plan.images.access import find_owner_stack, list_stacks, make_image_name_test
@@ -234,34 +234,48 @@ def list_prefetching_nodes(view: StoreView, name: str, platform: Platform) -> li
     return [node.id for node in nodes if can_run_image(node.description.platform, platform)]
 
 
-def find_image_by_name(view: StoreView, name: str, service: str) -> str:
-    """Return the digest of the image that was most recently shared as `name`, or "" if there is none.
+def find_image_by_name(view: StoreView, name: str, service: str, stack: str = "", author: str = "") -> str:
+    """Return the digest of the image that was most recently shared as `name`, or "" if there is none. `author` is about
+    to deploy the image in `service`, which is in `stack`.
 
     If the name belongs to a stack, an upload counts only for that stack's services. Otherwise the deployer of a stack
-    named `postgres` could decide what `postgres:16` means for everyone.
+    named `postgres` could decide what `postgres:16` means for everyone. In addition, a deployer's upload counts only
+    for services that the deployer may change, because a name can pass to a stack that is created after the upload.
     """
     wanted = to_familiar_name(name)
     owner = find_owner_stack(name, list_stacks(view))
-    accepts_uploads = not owner or _accepts_uploads(view, service, owner)
+    accepts_uploads = not owner or is_in_stack(service.casefold(), owner)
+    users = {user.name: user for user in (() if view.cluster is None else view.cluster.people)}
+
+    def is_candidate(shared: SharedName) -> bool:
+        if to_familiar_name(shared.name) != wanted or (shared.is_uploaded and not accepts_uploads):
+            return False
+        return shared.deployer not in users or _may_choose_image(view, users[shared.deployer], service, stack, author)
+
     candidates = [
-        (shared.shared_at, image.digest)
+        (shared.shared_at, image.digest, shared.deployer)
         for image in _iter_hosted_images(view)
-        for shared in image.all_names
-        if to_familiar_name(shared.name) == wanted and (accepts_uploads or not shared.is_uploaded)
+        for shared in filter(is_candidate, image.all_names)
     ]
-    newest = max(candidates, default=(0.0, ""))
+    shared_at, digest, deployer = max(candidates, default=(0.0, "", ""))
+    if deployer and deployer not in users:
+        return ""  # A removed user's upload is not trusted, and falling back would silently deploy an older build.
     # Older nodes report no time. Guessing among several such builds could deploy an outdated one.
-    return newest[1] if newest[0] or len({digest for _, digest in candidates}) == 1 else ""
+    return digest if shared_at or len({candidate[1] for candidate in candidates}) == 1 else ""
 
 
-def _accepts_uploads(view: StoreView, service: str, stack: str) -> bool:
-    """Return whether an upload under a name of `stack` may be used for the service.
-
-    A service of `shop_prod` does not use the uploads of `shop` if none of the deployers of `shop` owns the service.
-    """
-    users = () if view.cluster is None else view.cluster.people
-    uploaders = [resolve_user(view, user) for user in users if is_granted(user, stack)]
-    return is_in_stack(service, stack) and (not uploaders or any(owns_name(user, service) for user in uploaders))
+def _may_choose_image(view: StoreView, uploader: User, service: str, stack: str, author: str) -> bool:
+    """Return True if the uploader may change the service, and still may after `author` has deployed it."""
+    user = resolve_user(view, uploader)
+    if not stack or user.access is UserRole.ADMIN:
+        return owns_name(user, service)
+    # A new stack will belong to its creator, and to the users who were granted its exact name.
+    keeps_rights = (
+        bool(view.stacks.list_ignoring_case(stack))
+        or stack.casefold() in map(str.casefold, user.stacks)
+        or author == f"{USER_PREFIX}{user.name}"
+    )
+    return keeps_rights and owns_stack(user, stack)
 
 
 def _iter_hosted_images(view: StoreView) -> Iterator[HostedImage]:

@@ -174,7 +174,7 @@ class SimImageMover:
         upload = self.uploads.get(upload_id)
         if upload is None:
             return Failure(FailureKind.UPLOAD_REJECTED, "the upload was interrupted")
-        digest, names = upload.image_id, (SharedName(upload.name, trio.current_time(), is_uploaded=True),)
+        digest, names = upload.image_id, (SharedName(upload.name, trio.current_time(), True, upload.deployer),)
         self._machine.images[digest] = ImageSummary(
             digest, upload.name, digest, 1, platform=upload.platform, names=names
         )

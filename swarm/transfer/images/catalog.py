@@ -162,10 +162,11 @@ def _parse_entry(saved: Mapping[str, Any]) -> CatalogEntry:
 
 
 def _merge_names(first_name: str, names: Iterable[SharedName]) -> tuple[SharedName, ...]:
-    """Return one record for each name, with its latest time. A name counts as uploaded only if all its records do."""
+    """Return the latest record of each name. A name counts as uploaded only if all its records do."""
     merged: dict[str, SharedName] = {}
     for new in names:
         old = merged.get(new.name, new)
-        merged[new.name] = SharedName(new.name, max(old.shared_at, new.shared_at), old.is_uploaded and new.is_uploaded)
+        latest = new if new.shared_at >= old.shared_at else old
+        merged[new.name] = evolve(latest, is_uploaded=old.is_uploaded and new.is_uploaded)
     kept = sorted(merged.values(), key=lambda name: (name.name != first_name, -name.shared_at))[:NAMES_PER_IMAGE_MAX]
     return tuple(sorted(kept, key=lambda name: name.name))

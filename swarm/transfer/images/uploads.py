@@ -204,7 +204,7 @@ class ImageUploads:
                 await run_shielded(self._remove_pending_tags)
 
     def _make_name(self, upload: _Upload) -> SharedName:
-        return SharedName(upload.request.name, self._clock.now(), is_uploaded=True)
+        return SharedName(upload.request.name, self._clock.now(), is_uploaded=True, deployer=upload.request.deployer)
 
     async def _pull_into_engine(self, upload: _Upload, config: bytes, tag: str) -> str:
         """Have the engine pull the uploaded image and tag it with `tag`. Return the image's ID."""

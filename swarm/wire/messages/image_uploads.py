@@ -80,6 +80,8 @@ class UploadAssignment:
 
     node_id: NodeId
     reusable: tuple[str, ...]
+    deployer: str = ""
+    """The uploader's name, which the node records with the image's name. Empty for an admin."""
 
 
 @wire_message("images.assign_upload", to="images", at=At.LEADER, roles=MANAGERS)

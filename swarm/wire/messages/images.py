@@ -162,6 +162,8 @@ class LookUpImage(Request[str]):
 
     image: str
     service: str
+    stack: str = ""
+    """The stack that the service is or will be in, if any."""
 
 
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)

@@ -118,7 +118,7 @@ def test_demoted_or_removed_user_cannot_upload(user: str) -> None:
 
 @pytest.mark.parametrize(("creator", "is_used"), [("@ann", False), ("@dan", False), ("@bob", True), ("", True)])
 def test_upload_is_not_used_by_a_stack_that_is_foreign_to_the_uploaders(creator: str, is_used: bool) -> None:
-    store = make_store(make_node("a", make_image(1, "nginx:latest")), Stack("nginx_prod", creator))
+    store = make_store(make_node("a", make_upload(1, "nginx:latest", "bob")), Stack("nginx_prod", creator))
     assert bool(uploads.find_image_by_name(store, "nginx", "nginx_prod_proxy")) is is_used
 
 
@@ -148,6 +148,32 @@ def test_name_resolves_to_newest_build_and_never_to_a_guess() -> None:
     undated = [HostedImage(make_digest(number), "app:latest", 1) for number in (1, 2)]
     assert uploads.find_image_by_name(make_store(make_node("a", undated[0])), "app", "web") == make_digest(1)
     assert uploads.find_image_by_name(make_store(make_node("a", *undated)), "app", "web") == ""
+
+
+def make_upload(number: int, name: str, deployer: str) -> HostedImage:
+    """Return an image that `deployer` has uploaded. A higher number means a later upload."""
+    return evolve(make_image(number, name), names=(SharedName(name, float(number), True, deployer),))
+
+
+@pytest.mark.parametrize("name", ["shop-web:latest", "shop_prod-web:latest"])
+@pytest.mark.parametrize(
+    ("creator", "author", "counts"),
+    [("@ann", "@ann", False), (None, "@ann", False), (None, "@dan", True), ("@dan", "@ann", True), ("", "@ann", True)],
+)
+def test_upload_counts_only_for_stacks_that_its_deployer_owns(
+    name: str, creator: str | None, author: str, counts: bool
+) -> None:
+    stacks = () if creator is None else (Stack("shop_prod", creator),)
+    store = make_store(make_node("a", make_upload(1, name, ""), make_upload(2, name, "dan")), *stacks)
+    digest = uploads.find_image_by_name(store, name, "shop_prod_web", "shop_prod", author)
+    assert digest == make_digest(2 if counts else 1)
+
+
+def test_upload_counts_for_a_granted_stack_until_its_deployer_is_removed() -> None:
+    for deployer, digest in (("dan", make_digest(2)), ("ann", make_digest(2)), ("removed", "")):
+        store = make_store(make_node("a", make_upload(1, "shop-web:1", ""), make_upload(2, "shop-web:1", deployer)))
+        assert uploads.find_image_by_name(store, "shop-web:1", "shop_web", "shop", "@ann") == digest
+        assert uploads.find_image_by_name(store, "shop-web:1", "shop_web") == digest
 
 
 # --- the receiving node ----------------------------------------------------------------------------------------------
