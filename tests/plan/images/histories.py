@@ -16,6 +16,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Node, NodeStatus, Revision, Service
 from swarm.model.specs import ContainerSpec, HostedImage, NodeDescription, NodeSpec, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState
+from swarm.model.store.stack_table import StackTable
 from swarm.model.store.view import StoreView
 from swarm.plan.images import needs
 from swarm.plan.images.needs import ImageDeletionGrants, extract_digest, find_image_consumers, plan_image_replicas
@@ -41,6 +42,7 @@ class Cluster:
     """A fake of the part of the store view that image decisions read."""
 
     def __init__(self, machines: int) -> None:
+        self.stacks = StackTable()
         self.machines = [Machine(NodeId(f"n{number}")) for number in range(machines)]
         self.all_services: dict[ServiceId, Service] = {}
         self.revisions: dict[ServiceId, list[Revision]] = {}
