@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Update
+from swarm.model.changes import Assign, Update
 from swarm.model.errors import SwarmError
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
@@ -36,7 +36,7 @@ from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.requests import one_off as requests
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
-from tests.plan.world import World, planners, spec
+from tests.plan.world import CountingIds, World, planners, spec
 
 
 def make_world(service: ServiceSpec, nodes: str = "a b", **description: Any) -> World:
@@ -92,6 +92,23 @@ def test_one_off_task_waits_for_capacity_only_while_its_lease_is_renewed() -> No
     world.pass_time(ONE_OFF_LEASE_S + 1)
     assert world.store.task(TaskId("second")) is None
     assert not requests.renew_one_off_task(world.store, TaskId("second"))
+
+
+@pytest.mark.parametrize("cached_requirements_max", [1, 100])
+def test_one_off_tasks_are_placed_when_filtering_the_nodes_takes_several_plans(
+    monkeypatch: pytest.MonkeyPatch, cached_requirements_max: int
+) -> None:
+    world = make_world(spec(replicas=0), "a b c d")
+    world.create(evolve(container(replicas=0), name="db"))
+    for name in ("web", "db"):
+        world.commit(*requests.create_one_off_task(world.store, TaskId(name), name, "", OneOff(NodeId("a")), world.now))
+    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_PER_PLAN_MAX", 1)
+    monkeypatch.setattr("swarm.plan.scheduler.memory.CACHED_REQUIREMENTS_MAX", cached_requirements_max)
+    scheduler = Scheduler()
+    memory, keys = scheduler.start(world.store)
+    plans = [scheduler.plan(world.store, list(keys), memory, world.now, CountingIds("x")) for _ in range(30)]
+    changes = [change for plan in plans for group in plan.groups for change in group]
+    assert {change.task_id for change in changes if isinstance(change, Assign)} == {"web", "db"}
 
 
 def test_one_off_task_is_not_placed_on_an_older_node() -> None:

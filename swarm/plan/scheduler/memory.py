@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain, islice
 
-from attrs import define
+from attrs import define, evolve
 
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Node, Task, make_revision_key
@@ -137,7 +137,7 @@ class SchedulerMemory:
         """The assignments from the last plan that are not yet known to be committed or rejected."""
         self.settled: set[TaskId] = set()
         """The assignments that are known to be committed but whose events have not arrived yet."""
-        self.needs: dict[RequirementsShape, NodeRequirements] = {}
+        self.needs: dict[RequirementsShape | tuple[RequirementsShape, int], NodeRequirements] = {}
         """The cache of node requirements, keyed by the spec fields that determine them (`RequirementsShape`). See
         `get_requirements`.
         """
@@ -373,6 +373,19 @@ class SchedulerMemory:
             if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
                 self.needs.clear()
             need = self.needs[shape] = build_requirements(spec, view.networks, view.images)
+        return need
+
+    def get_versioned_requirements(self, spec: ServiceSpec, view: StoreView, version_min: int) -> NodeRequirements:
+        """Return the spec's node requirements, raised to at least the protocol version `version_min`.
+
+        The result is cached, because pools are keyed by the identity of their requirements. With a new object in every
+        plan, a pool that takes several plans to build would never be finished.
+        """
+        key = compute_requirements_key(spec, view.networks, view.images), version_min
+        need = self.needs.get(key)
+        if need is None:
+            base = self.get_requirements(spec, view)
+            need = self.needs[key] = evolve(base, version=max(base.version, version_min))
         return need
 
     def get_shared_pool(self, requirements: NodeRequirements) -> NodePool:

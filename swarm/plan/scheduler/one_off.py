@@ -33,6 +33,7 @@ from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.groups import prepare_placer
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_wait
 from swarm.plan.scheduler.pools import GroupNodeCounts
+from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import compute_sidecar_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
 from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity
@@ -50,20 +51,21 @@ RETRY_INTERVAL_S = 1.0
 _UNTRACKED_KINDS = (LocalStateKind.BIND_MOUNT, LocalStateKind.EXTERNAL_VOLUME)
 
 
-def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> None:
-    """Assign a one-off task to a node, or record why it must wait and schedule another attempt."""
+def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> bool:
+    """Assign a one-off task to a node, or record why it must wait and schedule another attempt.
+
+    Return False if the plan's work budget ran out before the nodes were filtered.
+    """
     view, memory = scheduler_run.view, scheduler_run.memory
     service, spec = view.service(task.service_id), view.spec_of(task)
     memory.polled.discard(task.id)
     if service is None or spec is None:
-        return
-    demand = memory.get_demand(spec, view)
-    demand = evolve(demand, need=evolve(demand.need, version=max(demand.need.version, ONE_OFF_TASKS_VERSION)))
+        return True
+    demand = PlacementDemand(memory.get_versioned_requirements(spec, view, ONE_OFF_TASKS_VERSION))
     affinity = _compute_affinity(view, service, spec, task, scheduler_run.claims)
     placer = prepare_placer(scheduler_run, demand, affinity, GroupNodeCounts(service.id))
-    if placer is None:  # the work budget ran out
-        memory.preassigned[task.id] = None
-        return
+    if placer is None:
+        return False
     if choices := placer.claim_nodes(1):
         capacity, replicas, active, claimed = choices[0]
         reason = report.PlacementReasons(placer.pool).get_reason(capacity, replicas, active)
@@ -79,6 +81,7 @@ def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> None:
         memory.polled.add(task.id)
         scheduler_run.wake[task.id] = Instant(scheduler_run.now + RETRY_INTERVAL_S)
     placer.close()
+    return True
 
 
 def _compute_affinity(

@@ -117,7 +117,11 @@ def _schedule_pending_work(scheduler_run: SchedulerRun) -> None:
             continue
         if task.one_off is not None:
             with working_on(task.service_id):
-                place_one_off_task(scheduler_run, task)
+                is_done = place_one_off_task(scheduler_run, task)
+            if not is_done:
+                # The next plan resumes with this task, so that no other task can evict its half-built pool.
+                memory.preassigned = {id: None, **memory.preassigned}
+                return
         elif task.node_id:
             with working_on(task.service_id):
                 scheduler_run.confirm(task)
