@@ -269,7 +269,17 @@ def _find_network_blockers(view: StoreView, network: Network) -> Iterator[tuple[
     using = [service.spec.name for service in _find_consumers(view, network)]
     possible = find_potential_consumers(view, view.networks.get_consumers(network.name))
     yield from find_removal_blockers("network", network.name, using, possible)
-    stopping = [task for name, task in _iter_network_tasks(view, network) if name not in possible]
+    stopping: list[Task] = []
+    for name, task in _iter_network_tasks(view, network):
+        if name in possible:
+            continue
+        if task.one_off is not None and task.is_live:  # it keeps its revision's networks through any update
+            yield (
+                f"network {network.name} is used by one-off task {task.id} of service {name}",
+                f"wait for the task to finish, or stop it with `swarm task rm {task.id}`",
+            )
+        else:
+            stopping.append(task)
     if stopping:
         nodes = ", ".join(sorted({format_node_name(view, task.node_id) for task in stopping}))
         yield (
@@ -358,7 +368,7 @@ def build_network_details(view: StoreView, name: str) -> NetworkDetails:
     addresses: dict[str, list[TaskAddress]] = {service: [] for service in aliases}
     tasks = list(_iter_network_tasks(view, network))
     for service, task in tasks:
-        if is_discoverable(task, view.node(task.node_id)):
+        if task.one_off is None and is_discoverable(task, view.node(task.node_id)):
             task_addresses = [
                 address for address in task.status.addresses if make_network_key(address.network) == network.id
             ]
@@ -416,7 +426,7 @@ def _iter_network_tasks(view: StoreView, network: Network) -> Iterator[tuple[str
         for revision in view.networks.get_consumers(network.name)
     }
     for id in dict.fromkeys(service for service, _ in revisions):
-        for task in view.tasks_of_service(id):
+        for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id)):
             name = revisions.get((id, task.revision))
             if name is not None and task.node_id and not task.status.state.is_terminal:
                 yield name, task

@@ -11,8 +11,9 @@ from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Create, Update
-from swarm.model.ids import NodeNumber, RaftId, RevisionNumber, ServiceId, TaskId
-from swarm.model.objects import ManagerStatus, Network, NodeStatus, TaskAddress, TaskStatus, UpdateStatus
+from swarm.model.ids import NodeNumber, RaftId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.objects import ManagerStatus, Network, NodeStatus, Task, TaskAddress, TaskStatus, UpdateStatus
+from swarm.model.one_off import OneOff
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import (
     ClusterSettings,
@@ -382,6 +383,26 @@ def test_network_that_an_unfinished_update_may_roll_back_to_is_kept(world: Netwo
     with pytest.raises(SwarmError) as error:
         world.remove("backend")
     assert error.value.text == "an unfinished update of service db may roll back to network backend"
+
+
+def test_network_is_kept_while_a_one_off_task_uses_it(world: NetworksWorld) -> None:
+    world.create()
+    node = world.node("w", number=NodeNumber(1))
+    db = world.using("db", NetworkAttachment("backend"))
+    status = TaskStatus(TaskState.RUNNING, at=NOW, addresses=(TaskAddress("backend", "10.64.1.2"),))
+    task = Task(TaskId("once"), db, RevisionNumber(1), Slot(1), node, status=status, one_off=OneOff(node))
+    world.apply((Create(task),))
+    details = network_requests.build_network_details(world.store, "backend")
+    assert not details.services[0].addresses and details.nodes
+    world.apply(service_requests.remove_service(world.store, "db")[1])
+    with pytest.raises(SwarmError, match="network backend is used by one-off task once") as error:
+        world.remove("backend")
+    assert "swarm task rm once" in refusal(error)[2]
+    world.apply((Advance(task.id, TaskState.REMOVE),))
+    with pytest.raises(SwarmError, match="still being stopped on w"):
+        world.remove("backend")
+    world.status(task.id, TaskState.SHUTDOWN)
+    assert world.remove("backend")
 
 
 def test_network_is_kept_until_its_last_task_has_stopped(world: NetworksWorld) -> None:
