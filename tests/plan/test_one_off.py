@@ -36,7 +36,7 @@ from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.requests import one_off as requests
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
-from tests.plan.world import CountingIds, World, planners, spec
+from tests.plan.world import CountingIds, World, planners, service_progress, spec
 
 
 def make_world(service: ServiceSpec, nodes: str = "a b", **description: Any) -> World:
@@ -202,6 +202,19 @@ def test_one_off_task_survives_updates_and_goes_with_its_service() -> None:
     world.remove()
     world.pass_time(2)
     assert not world.store.tasks() and not world.store.revisions_of(id)
+
+
+def test_service_removal_waits_for_one_off_tasks() -> None:
+    world = make_world(spec(replicas=0))
+    id = start(world).service_id
+    world.stubborn.add(TaskId("once"))
+    world.remove()
+    world.run()
+    progress = service_progress(world.store, id, world.now)
+    assert (progress.removed, progress.text) == (False, "1 task stopping")
+    world.stubborn.clear()
+    world.pass_time(2)
+    assert service_progress(world.store, id, world.now).removed
 
 
 def test_one_off_tasks_count_toward_the_quota() -> None:

@@ -97,7 +97,8 @@ def _examine_service(
     progress_cache[service_id] = False
     service, changes = view.service(service_id), view.get_task_change_count(service_id)
     if service is None:
-        return _build_removal_progress(view, service_id, tuple(view.tasks_of_service(service_id)))
+        remaining = (*view.tasks_of_service(service_id), *view.one_off_tasks_of(service_id))
+        return _build_removal_progress(view, service_id, remaining)
     if service.spec.schedule is not None:
         text = "the schedule is paused" if service.spec.schedule.is_paused else "runs on its schedule"
         return ServiceProgress(service_id, _MODE_NAMES[type(service.spec.mode)], 0, 0, True, text=text)
