@@ -20,6 +20,7 @@ from swarm.model.specs import (
     GenericSpec,
     Global,
     Mount,
+    Placement,
     Port,
     Replicated,
     ReplicatedJob,
@@ -34,6 +35,7 @@ from swarm.plan.one_off import CLIENT_GONE_REASON, ONE_OFF_LEASE_S, OneOffPlanne
 from swarm.plan.progress.counts import count_service_tasks
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.requests import one_off as requests
+from swarm.plan.scheduler.enforce import find_unfit_tasks
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
 from tests.plan.world import CountingIds, World, planners, service_progress, spec
@@ -202,6 +204,14 @@ def test_one_off_task_survives_updates_and_goes_with_its_service() -> None:
     world.remove()
     world.pass_time(2)
     assert not world.store.tasks() and not world.store.revisions_of(id)
+
+
+def test_one_off_task_keeps_the_constraints_of_its_own_revision() -> None:
+    world = make_world(spec(replicas=0), "a")
+    start(world)
+    world.declare(spec(replicas=0, placement=Placement(("node.labels.zone==east",))))
+    node = world.store.node(NodeId("a"))
+    assert node is not None and not find_unfit_tasks(node, world.store)
 
 
 def test_service_removal_waits_for_one_off_tasks() -> None:

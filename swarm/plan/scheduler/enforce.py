@@ -110,10 +110,10 @@ class ConstraintEnforcer:
 def find_unfit_tasks(node: Node, view: StoreView, quarantined_ids: Collection[str] = ()) -> list[tuple[Task, str]]:
     """Return the tasks that no longer fit the node, oldest first, each with an error message."""
     # Most tasks can run on any node. This is determined once per revision.
-    asks: dict[tuple[str, int], bool] = {}
+    asks: dict[tuple[str, int, bool], bool] = {}
     judged: list[Task] = []
     for task in view.tasks_of_node(node.id):
-        revision = task.service_id, task.revision
+        revision = task.service_id, task.revision, task.one_off is None
         if revision not in asks:
             asks[revision] = task.service_id not in quarantined_ids and _has_node_requirements(task, view)
         if asks[revision] and _is_subject_to_enforcement(task):
@@ -137,11 +137,19 @@ def find_unfit_tasks(node: Node, view: StoreView, quarantined_ids: Collection[st
 
 def _has_node_requirements(task: Task, view: StoreView) -> bool:
     """Return True if the task has constraints or reservations that some node could fail to meet."""
-    spec, service = view.spec_of(task), view.service(task.service_id)
+    spec = view.spec_of(task)
     if spec is None:
         return False
-    placement = (service.spec if service is not None else spec).task.placement
-    return bool(placement.constraints) or spec.task.resources.reservations != NO_RESOURCES
+    return bool(_get_constraints(task, spec, view)) or spec.task.resources.reservations != NO_RESOURCES
+
+
+def _get_constraints(task: Task, spec: ServiceSpec, view: StoreView) -> tuple[str, ...]:
+    """Return the constraints that apply to a task with the spec `spec`.
+
+    A replica follows its service's current constraints. A one-off task is not affected by updates.
+    """
+    service = view.service(task.service_id) if task.one_off is None else None
+    return (service.spec if service is not None else spec).task.placement.constraints
 
 
 def _is_newly_assigned(old_task: object, new_task: Task) -> bool:
@@ -159,12 +167,11 @@ def _get_creation_order(task: Task) -> tuple[float, str]:
 
 
 def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view: StoreView) -> str:
-    service = view.service(task.service_id)
-    placement = (service.spec if service is not None else spec).task.placement
-    if not placement.constraints:
+    constraints = _get_constraints(task, spec, view)
+    if not constraints:
         return ""
     try:
-        failing = compile_constraints(placement.constraints).find_unsatisfied_constraints(node)
+        failing = compile_constraints(constraints).find_unsatisfied_constraints(node)
     except ConstraintError:
         # A malformed constraint is no reason to stop a running task. The scheduler reports it for pending tasks.
         return ""
