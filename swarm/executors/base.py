@@ -130,6 +130,14 @@ class TemporaryError(ExecutorError):
     """Raised when an operation failed but may succeed if retried, for example when the engine does not respond."""
 
 
+class CommandError(ExecutorError):
+    """Raised when a workload's command is missing or cannot be executed. `exit_code` is 127 or 126, as in a shell."""
+
+    def __init__(self, text: str, exit_code: int | None) -> None:
+        super().__init__(text)
+        self.exit_code = exit_code
+
+
 class TaskExited(ExecutorError):
     """Raised when a workload exits before it has finished starting, that is, before it became healthy. `exit` holds its
     exit status.

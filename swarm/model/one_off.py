@@ -20,6 +20,10 @@ ONE_OFF_STOP_GRACE_S_MAX = 60.0
 """The longest grace period of a one-off task, in seconds. It limits how long the task can outlive its client."""
 ONE_OFF_CONTAINER_LABELS = {"traefik.enable": "false"}
 """The labels that replace the service's container labels, by which proxies and monitors discover containers."""
+EXEC_FAILURE_EXIT_CODES = (126, 127)
+"""The exit codes for a command that cannot be executed and for one that is not found, as in a shell or `docker run`."""
+EXIT_CODE_DETAIL = "exit_code"
+"""The key in `SwarmError.details` for one of `EXEC_FAILURE_EXIT_CODES`, with which `swarm run` then exits."""
 _NO_HEALTH_CHECK = HealthCheck(("NONE",))
 _NO_LOG_DRIVER = LogDriver("none")
 _DEFAULT_TERM_ENTRY = "TERM=xterm"

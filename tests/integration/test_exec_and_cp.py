@@ -209,6 +209,9 @@ def check_one_off_task(cluster: LocalCluster, name: str) -> None:
     code, output, errors = run(cluster, "run", "-i", "-e", "MORE={{x}}", name, "sh", "-c", script, input=b"\0\xff")
     assert (code, output, errors.splitlines()[-1]) == (9, b"\0\xff{{x}}\n", b"no")
     check_terminal(cluster, name, "run")
+    for command, expected in (("/no/such/program", 127), ("/etc", 126)):
+        code, _, errors = run(cluster, "run", name, command)
+        assert code == expected and command.encode() in errors, errors
 
 
 def test_one_off_process_task(cluster: LocalCluster) -> None:

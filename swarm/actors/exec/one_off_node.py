@@ -9,7 +9,7 @@ import trio
 from swarm.actors.agent.tasks.one_off_session import CLAIM_TIMEOUT_S, OneOffSession
 from swarm.actors.exec.running import forward_input
 from swarm.backoff import Backoff
-from swarm.model.one_off import ONE_OFF_STOP_GRACE_S_MAX, OneOffSpec
+from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES, EXIT_CODE_DETAIL, ONE_OFF_STOP_GRACE_S_MAX, OneOffSpec
 from swarm.model.states import TaskState
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
@@ -82,7 +82,9 @@ async def _wait_for_start(session: OneOffSession, sink: Sink[ExecOutput]) -> Non
     if not session.has_started:
         has_failed = session.status.state in (TaskState.FAILED, TaskState.REJECTED)
         reason = session.status.error if has_failed else session.stop_reason or "it was stopped"
-        raise SwarmError(ErrorCode.PRECONDITION, f"the one-off task did not start: {reason}")
+        code = session.status.exit_code
+        details = {EXIT_CODE_DETAIL: str(code)} if code in EXEC_FAILURE_EXIT_CODES else {}
+        raise SwarmError(ErrorCode.PRECONDITION, f"the one-off task did not start: {reason}", details)
 
 
 async def _send_result(session: OneOffSession, sink: Sink[ExecOutput]) -> None:

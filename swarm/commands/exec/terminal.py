@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail, get_exit_code
 from swarm.executors.exec import ExecSpec
-from swarm.model.one_off import OneOffSpec
+from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES, EXIT_CODE_DETAIL, OneOffSpec
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -78,6 +78,9 @@ def run_one_off_task(context: Context, service: str, spec: OneOffSpec) -> None:
                     _write_all(STDERR if item.is_error else STDOUT, item.data)
             if error.code is ErrorCode.NOT_FOUND and error.text.startswith("there is no service"):
                 exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
+            if (reported := error.details.get(EXIT_CODE_DETAIL, "")) in map(str, EXEC_FAILURE_EXIT_CODES):
+                output.note(f"error: {error.text}")
+                sys.exit(int(reported))
             fail(error)
         except BrokenPipeError:  # The reader of the output is gone.
             sys.exit(128 + signal.SIGPIPE)

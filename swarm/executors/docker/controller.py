@@ -22,7 +22,16 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.executors.attach import AttachedStreams
-from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskExited, TemporaryError, Workload
+from swarm.executors.base import (
+    CommandError,
+    ExecutorError,
+    Exit,
+    LogOptions,
+    Running,
+    TaskExited,
+    TemporaryError,
+    Workload,
+)
 from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
 from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
 from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
@@ -62,6 +71,7 @@ from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
 from swarm.executors.race import race
 from swarm.model.objects import PortStatus
+from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.model.volumes.network_shares import assign_share_names
@@ -176,9 +186,10 @@ class DockerController:
             if not is_running(refused):  # a proxy in front of the engine may have lost a successful response
                 ports = [port.published for port in list_host_ports(self._workload)]
                 listed = await self._engine.call(lambda api: api.containers(), is_read=True) if ports else ()
-                raise ExecutorError(
-                    describe_start_failure(str(error), ports, self._workload.hostname, listed)
-                ) from None
+                text = describe_start_failure(str(error), ports, self._workload.hostname, listed)
+                if (code := refused["State"].get("ExitCode")) in EXEC_FAILURE_EXIT_CODES:
+                    raise CommandError(text, code) from None
+                raise ExecutorError(text) from None
 
     @_redact_errors
     async def wait(self) -> Exit:

@@ -14,6 +14,7 @@ import trio
 
 from swarm.backoff import Backoff
 from swarm.executors.base import (
+    CommandError,
     ExecutorError,
     Exit,
     LogLine,
@@ -104,7 +105,10 @@ class ProcessController:
         note = "" if self._disk_state.read_record().was_started else self._spawn_supervising_shell()
         record = await self._wait_for_exec()
         if record.failure:
-            raise ExecutorError(self._format_exec_error(record.failure))
+            text = self._format_exec_error(record.failure)
+            if self._workload.one_off is None:
+                raise ExecutorError(text)
+            raise CommandError(text, (await self._disk_state.wait_for_exit()).code)
         self._on_started()
         if (watch := self._make_health_probe()) is not None:
             await self._stop_if_unhealthy(await watch.wait_until_healthy())

@@ -12,7 +12,8 @@ from posixpath import dirname
 
 from attrs import frozen
 
-from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.base import CommandError, ExecutorError, Workload
+from swarm.executors.process.record import EXIT_CODE_NOT_EXECUTABLE, EXIT_CODE_NOT_FOUND
 from swarm.executors.process.shim import JOIN_CGROUPS_SCRIPT, PRIVATE_VARIABLE_PREFIX, SHELL, SWITCH_USER_SCRIPT
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, GenericResource, ProcessSpec
 from swarm.model.states import FileKind
@@ -241,19 +242,20 @@ def _find_program(name: str, path: str, directory: str, *, is_other_user: bool) 
     if "/" in name:
         program_path = name if name.startswith("/") else f"{directory}/{name}"
         if disk.is_directory(program_path):
-            raise ExecutorError(f"command {name} is a directory")
+            raise CommandError(f"command {name} is a directory", EXIT_CODE_NOT_EXECUTABLE)
         if not disk.is_file(program_path):
-            raise ExecutorError(f"command {name} does not exist on this node")
+            raise CommandError(f"command {name} does not exist on this node", EXIT_CODE_NOT_FOUND)
         if not usable(program_path):
-            raise ExecutorError(f"command {name} is not executable: permission denied")
+            raise CommandError(f"command {name} is not executable: permission denied", EXIT_CODE_NOT_EXECUTABLE)
         return program_path
     candidates = [f"{folder or '.'}/{name}" for folder in path.split(":")]
     for candidate in candidates:
         if candidate.startswith("/") and usable(candidate):
             return candidate
     if any(disk.is_file(candidate) for candidate in candidates):
-        raise ExecutorError(f"command {name!r} is not executable: permission denied")
-    raise ExecutorError(f"command {name!r} was not found on this node: specify its full path, or an image with --image")
+        raise CommandError(f"command {name!r} is not executable: permission denied", EXIT_CODE_NOT_EXECUTABLE)
+    text = f"command {name!r} was not found on this node: specify its full path, or an image with --image"
+    raise CommandError(text, EXIT_CODE_NOT_FOUND)
 
 
 def _wrap_with_env_program(command: tuple[str, ...], env: Mapping[str, str]) -> tuple[str, ...]:

@@ -21,6 +21,7 @@ from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import (
+    CommandError,
     Controller,
     Executor,
     ExecutorError,
@@ -124,6 +125,8 @@ class TaskOperations:
         except (TemporaryError, TaskExited) as error:
             return error
         except ExecutorError as error:
+            if isinstance(error, CommandError) and self._session is not None:
+                return TaskExited(str(error), Exit(error.exit_code))  # `swarm run` exits with this code
             # Nothing is running yet after a failed PREPARE. After other steps, terminate the workload before making the
             # error final.
             return (
