@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from attrs import frozen
+from attrs import field, frozen
 
 from swarm.model.ids import SHORT_ID_LENGTH
 from swarm.plan.alerts.delivery import AlertBatch
@@ -39,7 +39,7 @@ class WebhookRequest:
     """The headers and the JSON body of a POST request."""
 
     headers: tuple[tuple[str, str], ...]
-    body: bytes
+    body: bytes = field(repr=False)
 
 
 def build_alert_request(cluster_id: str, batch: AlertBatch) -> WebhookRequest:

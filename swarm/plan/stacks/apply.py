@@ -6,7 +6,7 @@ authorizes the result as the release's author. A plan and a deploy therefore agr
 
 from __future__ import annotations
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.changes import Change, Create, Transaction, Update
@@ -58,7 +58,7 @@ class _FileUpdate:
 
     kind: FileKind
     name: str
-    data: bytes
+    data: bytes = field(repr=False)
     labels: Labels
     labels_removed: tuple[str, ...]
     leave: tuple[str, ...]

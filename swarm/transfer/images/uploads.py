@@ -71,7 +71,7 @@ class _Upload:
     files: dict[str, BlobUpload] = field(factory=dict)
     """The layers that have begun to arrive, by digest."""
     verified: set[str] = field(factory=set)
-    head: bytes = b""
+    head: bytes = field(default=b"", repr=False)
     """The first bytes of the layer that is arriving."""
     size_bytes: int = 0
 
