@@ -109,7 +109,12 @@ class Orchestrator(ABC):
         """Return True if this change to a node can affect the planner's decisions."""
         if before is None or after is None:
             return True
-        return before.status.state is not after.status.state or before.spec.availability is not after.spec.availability
+        return (
+            before.status.state is not after.status.state
+            or before.spec.availability is not after.spec.availability
+            # An update may be waiting for a pull by an executor that has stopped responding.
+            or before.description.executors != after.description.executors
+        )
 
     def is_affected_by_node(self, task: Task) -> bool:
         """Return True if a change to the task's node can affect the task."""

@@ -6,6 +6,7 @@ from swarm.model.changes import Advance
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PREFETCH_VERSION
 from swarm.plan.scheduler.filters import has_required_platform
@@ -23,14 +24,15 @@ def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
 
 
 def is_node_able_to_prefetch(view: StoreView, task: Task, requirements: NodeRequirements) -> bool:
-    """Return True if the task is running on a reachable node that supports prefetching and is meant to run the image.
+    """Return True if the task is running on a node that supports prefetching, can answer, and is meant to run the image.
 
-    A failed pull on a node of another platform, or on one that the constraints exclude, would prove nothing.
+    A failed pull on a node of another platform, or on one that the constraints exclude, would prove nothing. A
+    DISCONNECTED node qualifies: its tasks keep serving while its daemon restarts, and it soon returns or is declared DOWN.
     """
     node = view.node(task.node_id) if task.is_up else None
     return (
         node is not None
-        and not node.status.state.is_unreachable
+        and node.status.state is not NodeState.DOWN
         and node.description.version >= PREFETCH_VERSION
         and requirements.runtime in node.description.executors
         and requirements.matcher.matches(node)

@@ -109,6 +109,7 @@ def _must_prefetch(store: Store, old_task: Task, old_spec: ServiceSpec, spec: Se
         and node is not None
         and node.status.state is NodeState.READY
         and node.status.since <= old_task.status.applied_at  # the node has not been away since the task last reported
+        and not node.description.silent
         and not spec.task.placement.platforms
         and compile_constraints(spec.task.placement.constraints).matches(node)
         and all(other.description.version >= PREFETCH_VERSION for other in store.nodes())

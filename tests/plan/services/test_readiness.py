@@ -270,6 +270,34 @@ def test_update_continues_when_the_pulling_node_is_lost() -> None:
     assert world.programs() == ["v2", "v2"] and world.update_state() is UpdateState.COMPLETED
 
 
+@pytest.mark.parametrize("shape", ["plain", "volume"])
+def test_daemon_restart_during_a_pull_stops_no_task(shape: str) -> None:
+    world = start_world(**SHAPES[shape])
+    before = list_running_ids(world)
+    world.slow.add("v2")
+    world.declare(make_web("v2", **SHAPES[shape]))
+    world.run()
+    (pulling,) = [task for task in world.running() if task.prefetch]
+    for state in (NodeState.DISCONNECTED, NodeState.READY):
+        world.set_node(pulling.node_id, state=state)
+        world.pass_time(2)
+    assert list_running_ids(world) == before
+    world.slow.clear()
+    world.pass_time(60)
+    assert world.programs() == ["v2"] * len(before)
+
+
+def test_update_does_not_wait_for_a_pull_by_an_engine_that_is_down() -> None:
+    world = start_world(mode=Replicated(1))
+    world.slow.add("v2")
+    world.declare(make_web("v2", mode=Replicated(1)))
+    world.run()
+    (pulling,) = world.running()
+    describe_node(world, pulling.node_id, executors=("process",), silent=("docker",))
+    world.pass_time(60)
+    assert world.programs() == ["v2"] and world.running()[0].node_id != pulling.node_id
+
+
 @pytest.mark.parametrize("case", ["older nodes", "older manager", "other node", "start first", "same image"])
 def test_no_prefetch_is_requested_where_it_cannot_help(case: str) -> None:
     world, new = start_world(mode=Replicated(1)), make_web("v2", mode=Replicated(1))
