@@ -228,6 +228,8 @@ class UpdateStatus:
     """Whether a node has failed to pull the new image in advance."""
     checked_revision: int = 0
     """The revision whose dependencies `waits_for` describes, or 0 if they have not been checked yet."""
+    dependency_failure: str = ""
+    """The failure of a job in `waits_for`. An update that is paused for this reason resumes when the job runs again."""
 
 
 @union_tag(3)

@@ -362,6 +362,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "state started_at completed_at total failed is_image_missing checked_revision",
         message=filter_text,
         waits_for=filter_text,
+        dependency_failure=filter_text,
     ),
     TaskAddress: _build_field_rules("network address address_ipv6"),
     ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),

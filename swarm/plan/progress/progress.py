@@ -15,7 +15,14 @@ from typing import TypeAlias
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
-from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState, UpdateState
+from swarm.model.states import (
+    ACTIVE_UPDATE_STATES,
+    PAUSED_UPDATE_STATES,
+    FailureAction,
+    NodeState,
+    TaskState,
+    UpdateState,
+)
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import pluralize
@@ -26,6 +33,7 @@ from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.revise import can_roll_back, has_failed_since_update
+from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, can_fail
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
 
@@ -119,7 +127,9 @@ def _examine_service(
         blocker = DependencyChecker(view, now).find_service_blocker(service, service.spec)
         if (yield from _are_dependencies_progressing(view, service.spec, now, progress_cache)):
             count.prospects.coming += 1
-    verdict = _describe_final_failure(service, count, blocker) if is_steady else ""
+        if update_wait and blocker.failure and _rolls_back_on_failure(ctx):
+            blocker = NO_START_BLOCKER  # the outcome is reported once the rollback has finished
+    verdict = _describe_final_failure(view, service, count, blocker) if is_steady else ""
     is_complete = count.served == count.desired and not count.surplus and not count.stopping
     hopeless = [] if count.stopping else count.prospects.list_stalled_tasks(_is_updating(service))
     if hopeless and hopeless[0].status.state.is_terminal:
@@ -153,6 +163,16 @@ def _get_update_wait(service: Service, counts: SlotCounts) -> str:
     """Return the unmet dependencies that keep the update from replacing the remaining tasks, or an empty string."""
     status = service.update_status
     return status.waits_for if status is not None and _is_updating(service) and counts.served < counts.desired else ""
+
+
+def _rolls_back_on_failure(ctx: ServiceContext) -> bool:
+    config = ctx.update_config
+    return (
+        ctx.is_updating
+        and not ctx.rolling_back
+        and config.failure_action is FailureAction.ROLLBACK
+        and can_fail(config)
+    )
 
 
 def _has_rollback_target(service: Service) -> bool:
@@ -231,10 +251,12 @@ def _describe_unreachable_node(view: StoreView, id: NodeId) -> str:
 
 # --- status text ---------------------------------------------------------------------------------------------------
 def _is_updating(service: Service) -> bool:
-    return service.update_status is not None and service.update_status.state in ACTIVE_UPDATE_STATES
+    """Return True if an update is in progress, or is paused only until a failed job runs again."""
+    status = service.update_status
+    return status is not None and (status.state in ACTIVE_UPDATE_STATES or bool(status.dependency_failure))
 
 
-def _describe_final_failure(service: Service, counts: SlotCounts, blocker: StartBlocker) -> str:
+def _describe_final_failure(view: StoreView, service: Service, counts: SlotCounts, blocker: StartBlocker) -> str:
     """Explain why the service has failed permanently. Return an empty string if it has not failed, or if the outcome of
     some slots is not known yet.
 
@@ -242,15 +264,18 @@ def _describe_final_failure(service: Service, counts: SlotCounts, blocker: Start
     revision.
     """
     status = service.update_status
-    if status is not None and status.state in PAUSED_UPDATE_STATES:
+    if status is not None and status.state in PAUSED_UPDATE_STATES and not status.dependency_failure:
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_PAUSED else "updated"
         return f"{counts.served} of {counts.desired} {done}; {status.message}"
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
-        return "the update failed and was rolled back"
+        # A failed job leaves no failed task in this service, so only the revision's note records the cause.
+        revision = view.revision(service.id, service.revision)
+        _, prefix, failure = (revision.note if revision else "").partition(DEPENDENCY_FAILURE_PREFIX)
+        return "the update failed and was rolled back" + (f": {prefix}{failure}" if prefix else "")
     if blocker.failure:
         kept = "; the old tasks keep running" if _get_update_wait(service, counts) else ""
-        return f"a dependency cannot be met: {blocker.failure}{kept}"
+        return f"{DEPENDENCY_FAILURE_PREFIX}{blocker.failure}{kept}"
     if counts.without_image and not _is_updating(service):
         return f"{counts.without_image} of {counts.desired} tasks were not updated because the image is not available"
     if counts.lost and counts.served + counts.lost >= counts.desired and not _is_updating(service):

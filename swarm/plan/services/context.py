@@ -162,10 +162,12 @@ class ServiceContext:
 
     @property
     def awaits_dependencies(self) -> bool:
-        """Whether an update that is due or in progress still needs the `order` planner to confirm its dependencies."""
+        """Whether an unfinished update still needs the `order` planner to confirm its dependencies."""
         status = self.service.update_status
-        if not self.spec.after or self.is_halted:
+        if not self.spec.after:
             return False
+        if self.is_halted:
+            return status is not None and bool(status.dependency_failure)
         if status is None or not self.is_updating:
             return True  # the check happens once the update has been started
         return bool(status.waits_for) or status.checked_revision != self.service.revision

@@ -43,6 +43,12 @@ from swarm.plan.services.slots import Slot, find_finished_task, make_stop_change
 from swarm.plan.services.successor import make_task_creation_change
 from swarm.plan.services.volume_failover import describe_failover_conflict, find_newly_unprotected_volume
 
+DEPENDENCY_FAILURE_PREFIX = "a dependency cannot be met: "
+DEPENDENCY_FAILURE_GRACE_S = 5.0
+"""Seconds after the start of an update before a failed job triggers its failure action. `docker stack deploy` updates
+services in any order, so the corrected job may be about to arrive.
+"""
+
 
 @define(eq=False)
 class Rollout:
@@ -131,6 +137,11 @@ def is_unplaced_slot(live_tasks: Collection[Task]) -> bool:
     return task.status.state <= TaskState.PENDING and (is_refused or task.origin is TaskOrigin.CREATED)
 
 
+def can_fail(config: UpdateConfig) -> bool:
+    """Return True if an update with these settings is paused or rolled back when none of its tasks can start."""
+    return config.failure_action is not FailureAction.CONTINUE and config.max_failure_ratio < 1
+
+
 def plan_update(
     ctx: ServiceContext,
     rollout: Rollout,
@@ -180,7 +191,15 @@ def plan_update(
     if failures:
         after = evolve(after, failed=after.failed + len(failures))
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
-            return UpdateStep(changes=_apply_failure_action(ctx, after, failures[0], config.failure_action))
+            text = f"task {shorten_id(failures[0].id)} {describe_termination(failures[0])}"
+            after = evolve(after, waits_for="", dependency_failure="")  # only the user may resume the update
+            return UpdateStep(changes=_apply_failure_action(ctx, after, text, config.failure_action))
+    if dirty and after.dependency_failure and after.checked_revision == ctx.service.revision and can_fail(config):
+        due = Instant(ctx.correct_for_skew(after.started_at, DEPENDENCY_FAILURE_GRACE_S) + DEPENDENCY_FAILURE_GRACE_S)
+        if due <= ctx.now:
+            text = DEPENDENCY_FAILURE_PREFIX + after.dependency_failure
+            return UpdateStep(changes=_apply_failure_action(ctx, after, text, config.failure_action))
+        ctx.draft.wake_at(ctx.service.id, due)
     allowance = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
     if ctx.awaits_dependencies:
         allowance = 0
@@ -263,6 +282,13 @@ def _make_started_status(ctx: ServiceContext, total: int) -> UpdateStatus:
     return UpdateStatus(UpdateState.UPDATING, started_at=ctx.now, message="update in progress", total=total)
 
 
+def make_resumed_status(status: UpdateStatus) -> UpdateStatus:
+    """Return the status with which a paused update or rollback continues."""
+    if status.state is UpdateState.ROLLBACK_PAUSED:
+        return evolve(status, state=UpdateState.ROLLBACK_STARTED, message="rollback in progress")
+    return evolve(status, state=UpdateState.UPDATING, message="update in progress")
+
+
 def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateStatus:
     back = status.state is UpdateState.ROLLBACK_STARTED
     return evolve(
@@ -270,16 +296,16 @@ def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateS
         state=UpdateState.ROLLBACK_COMPLETED if back else UpdateState.COMPLETED,
         completed_at=ctx.now,
         waits_for="",
+        dependency_failure="",
         message=f"{'rollback' if back else 'update'} completed",
     )
 
 
 def _apply_failure_action(
-    ctx: ServiceContext, status: UpdateStatus, failed_task: Task, action: FailureAction
+    ctx: ServiceContext, status: UpdateStatus, failure_text: str, action: FailureAction
 ) -> Transaction:
-    """Pause or roll back an update that has exceeded its failure ratio. A failing rollback is always paused."""
+    """Pause or roll back an update that has failed. A failing rollback is always paused."""
     back = status.state is UpdateState.ROLLBACK_STARTED
-    failure_text = f"task {shorten_id(failed_task.id)} {describe_termination(failed_task)}"
     if action is FailureAction.ROLLBACK and not back:
         previous = ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
@@ -302,7 +328,6 @@ def _apply_failure_action(
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
-        waits_for="",
         message=f"{'rollback' if back else 'update'} paused: {failure_text}",
     )
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)

@@ -6,7 +6,8 @@ checks the dependencies when the task is READY, so they apply at the time of eac
 good. Running tasks are therefore never affected, and a new leader finds everything it needs in the store.
 
 An update replaces no task while the new spec's dependencies are unmet (see `plan/services/readiness.py`). This planner
-checks them for as long as the update lasts, and records the result in its status.
+checks them for as long as the update lasts, and records the result in its status. A failed job triggers the update's
+failure action. If that pauses the update, this planner resumes it once the job runs again.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.services.revise import is_job, revise_service
+from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, make_resumed_status
 from swarm.plan.start_order.completed_jobs import CompletedJobs
 from swarm.plan.start_order.waits import DependencyChecker, StartBlocker
 
@@ -182,10 +184,15 @@ def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: D
         if change := _advance_waiting_task(task, blockers[task.revision], checker.now):
             yield change
     status = service.update_status
-    if status is not None and status.state in ACTIVE_UPDATE_STATES and (service.spec.after or status.waits_for):
+    is_active = status is not None and status.state in ACTIVE_UPDATE_STATES
+    if status is not None and (status.waits_for or (is_active and service.spec.after)):
         dependencies += service.spec.after
-        waits_for = checker.find_service_blocker(service, service.spec).waits_for
-        checked = evolve(status, waits_for=waits_for, checked_revision=service.revision)
+        blocker = checker.find_service_blocker(service, service.spec)
+        checked = evolve(
+            status, waits_for=blocker.waits_for, dependency_failure=blocker.failure, checked_revision=service.revision
+        )
+        if status.state in PAUSED_UPDATE_STATES and status.dependency_failure and not blocker.failure:
+            checked = make_resumed_status(checked)
         if checked != status:
             yield Update(evolve(service, update_status=checked))
     memory.waiting.replace(service.id, dependencies)
@@ -214,7 +221,7 @@ def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Ad
     if task.status.state is not TaskState.READY or task.desired is TaskState.READY:
         return None
     if blocker.failure:
-        text = f"a dependency cannot be met: {blocker.failure}"
+        text = DEPENDENCY_FAILURE_PREFIX + blocker.failure
         status = TaskStatus(TaskState.FAILED, at=now, message="failed", error=text, applied_at=now)
         return Advance(task.id, status=status)
     return None if blocker.waits_for else Advance(task.id, waits_for="")

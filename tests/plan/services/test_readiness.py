@@ -354,9 +354,60 @@ def test_failed_migration_stops_nothing_and_its_repair_resumes_the_update_at_onc
     progress = get_progress(world)
     assert progress.failed and progress.failed_job == "migrate" and progress.can_return
     assert progress.failed_task == world.tasks("migrate")[-1].id
+    assert world.update_state() is UpdateState.PAUSED, "Docker's clients wait until an update has paused or completed"
     world.declare(make_migration("m3"))
     world.run()
     assert world.programs() == ["v2"] * len(before)
+
+
+@pytest.mark.parametrize(
+    ("config", "state"),
+    [
+        (UpdateConfig(), UpdateState.PAUSED),
+        (UpdateConfig(failure_action=FailureAction.ROLLBACK), UpdateState.ROLLBACK_COMPLETED),
+        (UpdateConfig(failure_action=FailureAction.CONTINUE), UpdateState.UPDATING),
+        (UpdateConfig(failure_action=FailureAction.ROLLBACK, max_failure_ratio=1), UpdateState.UPDATING),
+    ],
+)
+def test_failed_migration_triggers_the_failure_action(config: UpdateConfig, state: UpdateState) -> None:
+    world = start_world(after=AFTER_MIGRATE)
+    before = list_running_ids(world)
+    fail_migration(world)
+    world.declare(make_web("v2", after=AFTER_MIGRATE, update=config))
+    world.run()
+    assert get_progress(world).failed is (state is not UpdateState.ROLLBACK_COMPLETED)
+    assert not get_progress(world).hopeless or get_progress(world).failed
+    world.pass_time(600)
+    assert world.update_state() is state and list_running_ids(world) == before
+    progress = get_progress(world)
+    assert progress.failed and "a dependency cannot be met: migrate failed (exit code 1)" in progress.text
+    assert not list_remaining_changes(world)
+
+
+def test_deploy_that_updates_a_service_just_before_its_failed_job_is_not_rolled_back() -> None:
+    world = start_world(after=AFTER_MIGRATE)
+    fail_migration(world)
+    world.run()
+    world.declare(make_web("v2", after=AFTER_MIGRATE, update=UpdateConfig(failure_action=FailureAction.ROLLBACK)))
+    world.pass_time(1)
+    world.declare(make_migration("m3"))
+    world.pass_time(60)
+    assert world.programs() == ["v2", "v2"]
+
+
+def test_old_revision_restarts_and_scales_while_a_failed_job_has_paused_the_update() -> None:
+    world = start_world(after=AFTER_MIGRATE)
+    fail_migration(world)
+    world.declare(make_web("v2", after=AFTER_MIGRATE))
+    world.pass_time(60)
+    world.scale(1)
+    world.pass_time(60)
+    world.report(world.running()[0].id, TaskState.FAILED, exit_code=1)
+    world.pass_time(60)
+    assert world.programs() == ["v1"] and world.update_state() is UpdateState.PAUSED
+    world.declare(make_migration("m3"))
+    world.pass_time(60)
+    assert world.programs() == ["v2"] and world.update_state() is UpdateState.COMPLETED
 
 
 @pytest.mark.parametrize("is_web_updated", [False, True])
