@@ -193,7 +193,7 @@ def test_target_is_reached_through_the_users_own_links(tmp_path: Path) -> None:
     assert (tmp_path / "out/a").read_text() == "task"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
+@pytest.mark.needs("root")
 @pytest.mark.parametrize(("keeps_owners", "owner"), [(False, 0), (True, 4321)])
 def test_unpacked_files_keep_their_owner_only_on_request(tmp_path: Path, keeps_owners: bool, owner: int) -> None:
     data = make_archive([(DIRTYPE, "top", ""), (REGTYPE, "top/a", "x"), (SYMTYPE, "top/b", "a")], uid="4321")

@@ -169,7 +169,7 @@ def test_update_reports_the_version_and_affected_services(
 def test_failed_service_update_does_not_hide_other_services(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(progress, "_print_log_tail", lambda context, task: None)
+    monkeypatch.setattr(progress, "print_log_tail", lambda context, task: None)
     written = UpdateFileResult(VIEW, True, (service("a"), service("b")))
     with pytest.raises(SystemExit) as end:
         secrets.update(Daemon("", written=written, failing=("a",)), SECRET, "key", None, ["x=y"], [], WaitOptions())

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
-from swarm.model.objects import Task, TaskStatus
+from swarm.model.objects import Revision, Task, TaskStatus
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from swarm.plan.nodes.assignments import AssignmentTracker, AssignmentUpdate, NodeSpecCache, SpecKey
@@ -33,6 +33,9 @@ class View:
 
     def spec_of(self, task: Task) -> ServiceSpec:
         return ServiceSpec(f"{task.service_id}-{task.revision}", TaskSpec(ProcessSpec(("true",))))
+
+    def revision(self, service_id: ServiceId, number: RevisionNumber) -> Revision:
+        return Revision(service_id, number, ServiceSpec(f"{service_id}-{number}", TaskSpec(ProcessSpec(("true",)))))
 
     def put(self, task: Task) -> TaskId:
         self.by_id[task.id] = task

@@ -50,7 +50,7 @@ def admit_anywhere() -> list[Patch]:
     its data.
     """
     return [
-        (admission, "_find_wait_reason", lambda *_, is_owned: ""),
+        (admission, "_find_wait_reason", lambda *_, is_owned, is_replica: ""),
         *patch_everywhere(placement.stop_misplaced_tasks, lambda *_: []),
     ]
 

@@ -115,7 +115,7 @@ class Releases(Feature):
         declaration = self._draw_declaration(may_break=True)
         with trio.move_on_after(self.draw.uniform(0.0, 0.1)):
             upload = await self.story.ask_as_admin(UploadStackFragment(evolve(declaration, services=())))
-            await self.story.ask_as_admin(DeployStack(evolve(declaration, files=()), upload=upload))
+            await self.story.ask_as_admin(DeployStack(evolve(declaration, files=()), upload=upload.id))
 
     async def roll_back(self) -> None:
         numbers = [view.release.number for view in await self.story.ask(ListReleases(STACK))]
