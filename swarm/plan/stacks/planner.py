@@ -48,12 +48,7 @@ from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.inventory import read_inventory
 from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus, StepFailure
 from swarm.plan.stacks.prepare import PREPARE_TIMEOUT_S, ImagePulls, find_executing_job
-from swarm.plan.stacks.rollback import (
-    build_restored_declaration,
-    find_lost_images,
-    find_previous_release,
-    limit_automatic_rollback,
-)
+from swarm.plan.stacks.rollback import build_automatic_rollback, find_lost_images, find_previous_release
 from swarm.plan.stacks.steps import find_current_stage, only_creates_services, plan_steps
 
 QUIET_PERIOD_S = 2.0
@@ -343,7 +338,7 @@ def _fail(view: StoreView, stack: Stack, ctx: StepContext, failure: StepFailure)
 
 def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Release) -> tuple[Transaction, ...]:
     """Replace the release's remaining steps with those that restore `target`."""
-    declaration = limit_automatic_rollback(view, stack, ctx.release, build_restored_declaration(view, target))
+    declaration = build_automatic_rollback(view, stack, ctx.release, target)
     inventory = run_to_completion(read_inventory(view, declaration, None, ctx.now))
     if ctx.release.phase is not ReleasePhase.ROLLOUT:
         inventory = evolve(inventory, stale={})  # no service has received this release's secrets and configs

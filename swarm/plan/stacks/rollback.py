@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 
 from attrs import evolve
 
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
-from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, Stack, StackDeclaration, StackFile, StepVerb
+from swarm.model.stacks import (
+    Release,
+    ReleaseKind,
+    ReleasePhase,
+    ReleaseResult,
+    ReleaseStep,
+    Stack,
+    StackDeclaration,
+    StackFile,
+    StepVerb,
+)
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.services.job_triggers import is_job
@@ -85,22 +95,43 @@ def build_restored_declaration(view: StoreView, target: Release) -> StackDeclara
     return evolve(snapshot, files=tuple(files), services=tuple(services))
 
 
-def limit_automatic_rollback(
-    view: StoreView, stack: Stack, release: Release, restored: StackDeclaration
-) -> StackDeclaration:
-    """Return the restored declaration without the services that the failed release must leave alone.
+def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, target: Release) -> StackDeclaration:
+    """Return the declaration that takes a failed release back to `target`. It restores less than a manual rollback:
 
-    Before its rollout, a release undoes only its own steps, so it stops no running task even if an earlier failure has
-    left the stack in a mixed state. In no phase does it recreate a service that an operator has removed.
+    - It changes only objects that a release has changed since `target`, so an operator's other changes remain.
+    - Before the rollout, it changes only the services that this release has changed, so it stops no running task even
+      if an earlier failure has left the stack in a mixed state.
+    - It removes only services that this release, or one that it superseded, has created. A service that an earlier
+      failed release added may have been in use for weeks.
+    - It does not recreate a service that an operator has removed.
     """
-    applied = [step for index in stack.applied if (step := release.changes[index]).kind == "service"]
-    removed = {step.name for step in applied if step.verb is StepVerb.REMOVE}
+    restored = build_restored_declaration(view, target)
+    applied = [release.changes[index] for index in stack.applied]
+    earlier = [
+        entry
+        for entry in view.stacks.list_releases(stack.name)
+        if target.number < entry.number < release.number and entry.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK)
+    ]
+    attempted = [*applied, *(step for entry in earlier for step in entry.changes)]
+    superseded = [step for entry in earlier if entry.result is ReleaseResult.SUPERSEDED for step in entry.changes]
     existing = {service.spec.name for service in view.stacks.list_services(stack.name)}
-    left_out = {spec.name for spec in restored.services} - existing - removed
-    if release.phase is not ReleasePhase.ROLLOUT:
-        left_out |= existing - {step.name for step in applied}
-    services = tuple([spec for spec in restored.services if spec.name not in left_out])
-    return evolve(restored, services=services, left_out=tuple(sorted(left_out)))
+    declared = {spec.name for spec in restored.services}
+    left_out = declared - existing - _collect_service_names(applied, StepVerb.REMOVE)
+    left_out |= existing - declared - _collect_service_names([*applied, *superseded], StepVerb.CREATE)
+    left_out |= existing - _collect_service_names(attempted if release.phase is ReleasePhase.ROLLOUT else applied)
+    changed = {(step.kind, step.name) for step in attempted}
+    return evolve(
+        restored,
+        files=tuple([file for file in restored.files if (file.kind.value, file.name) in changed]),
+        services=tuple([spec for spec in restored.services if spec.name not in left_out]),
+        left_out=tuple(sorted(left_out)),
+    )
+
+
+def _collect_service_names(steps: Iterable[ReleaseStep], verb: StepVerb | None = None) -> set[str]:
+    """Return the names of the services that these steps change, optionally only by steps with this verb."""
+    changes = [step for step in steps if step.kind == "service" and step.verb is not StepVerb.WAIT]
+    return {step.name for step in changes if verb in (None, step.verb)}
 
 
 def _restore_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

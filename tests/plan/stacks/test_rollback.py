@@ -21,7 +21,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.specs.networks import NetworkSpec
-from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackFile, StackPart
+from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackDeclaration, StackFile, StackPart
 from swarm.model.states import FileKind, Role, UpdateOrder, UpdateState
 from swarm.model.store.store import Store
 from swarm.model.versions import RELEASES_VERSION
@@ -355,3 +355,29 @@ def test_automatic_rollback_does_not_recreate_a_service_that_an_operator_removed
     world.remove("shop_web")
     assert world.finish().result is ReleaseResult.ROLLED_BACK
     assert world.store.get_service_by_name("shop_web") is None
+
+
+def test_automatic_rollback_keeps_what_an_operator_changed_during_the_release() -> None:
+    world = make_shop()
+    world.broken.add("worker:2")
+    world.deploy(shop(2), FailurePolicy.ROLLBACK)
+    world.edit("db", mode=Replicated(2))
+    create_outside_a_release(world, "debug")
+    assert world.finish().result is ReleaseResult.ROLLED_BACK
+    assert (world.images("web"), world.images("db"), world.images("debug")) == (
+        ["web:1"] * 2,
+        ["db:1"] * 2,
+        ["debug:1"],
+    )
+
+
+def test_automatic_rollback_does_not_remove_a_service_that_an_earlier_release_added() -> None:
+    def declare_with(version: int, *names: str) -> StackDeclaration:
+        return evolve(shop(version), services=(*shop(version).services, *(service(it, f"{it}:1") for it in names)))
+
+    world = make_shop()
+    world.broken |= {"worker:2", "web:3"}
+    assert world.ship(declare_with(2, "queue")).result is ReleaseResult.FAILED
+    assert world.ship(declare_with(3, "queue", "cache"), FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
+    assert (world.images("worker"), world.images("queue")) == (["worker:1"], ["queue:1"])
+    assert world.store.get_service_by_name("shop_cache") is None
