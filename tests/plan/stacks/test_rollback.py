@@ -381,3 +381,12 @@ def test_automatic_rollback_does_not_remove_a_service_that_an_earlier_release_ad
     assert world.ship(declare_with(3, "queue", "cache"), FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
     assert (world.images("worker"), world.images("queue")) == (["worker:1"], ["queue:1"])
     assert world.store.get_service_by_name("shop_cache") is None
+
+
+def test_rollback_that_fails_keeps_the_services_that_the_newer_version_needs() -> None:
+    world = make_shop()
+    world.ship(evolve(shop(2), services=(*shop(2).services, service("cache", "cache:1"))))
+    world.broken.add("web:1")
+    world.roll_back_stack()
+    assert world.finish().result is ReleaseResult.FAILED
+    assert "web:2" in world.images("web") and world.images("cache") == ["cache:1"]
