@@ -8,6 +8,7 @@ from itertools import pairwise
 from attrs import evolve
 
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
 from swarm.model.stacks import (
     Release,
@@ -20,6 +21,7 @@ from swarm.model.stacks import (
     StackFile,
     StepVerb,
 )
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.services.job_triggers import is_job
@@ -66,10 +68,13 @@ def choose_rollback_target(view: StoreView, name: str, number: int | None) -> Re
 
 
 def _find_current_release(view: StoreView, releases: Sequence[Release]) -> Release:
-    """Return the entry that a rollback undoes. Scaling, pausing or restarting a service is not what it is meant to undo."""
+    """Return the entry that a rollback undoes. It skips entries that only scaled, paused or restarted a service, or
+    rotated an external secret.
+    """
 
     def describe(release: Release) -> list[ServiceSpec]:
-        specs = map(strip_operational_state, load_parts(view, release.stack, release.parts).services)
+        stored = load_parts(view, release.stack, release.parts).services
+        specs = [strip_operational_state(_unpin_external_secrets(view, release.stack, spec)) for spec in stored]
         return [evolve(spec, mode=Replicated()) if isinstance(spec.mode, Replicated) else spec for spec in specs]
 
     for entry, earlier in pairwise(reversed(releases)):
@@ -91,7 +96,7 @@ def build_restored_declaration(view: StoreView, target: Release) -> StackDeclara
     for file in snapshot.files:
         if stored := view.files.resolve_reference(FileReference(file.kind, file.name, file.number)):
             files.append(evolve(file, data=stored.data, number=LATEST_FILE_NUMBER))
-    services = [_restore_spec(view, spec) for spec in snapshot.services]
+    services = [_restore_spec(view, target.stack, spec) for spec in snapshot.services]
     return evolve(snapshot, files=tuple(files), services=tuple(services))
 
 
@@ -134,7 +139,22 @@ def _collect_service_names(steps: Iterable[ReleaseStep], verb: StepVerb | None =
     return {step.name for step in changes if verb in (None, step.verb)}
 
 
-def _restore_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+def _unpin_external_secrets(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec without the version numbers of secrets that do not belong to the stack.
+
+    The stack never declared their content, and an earlier version may be a credential that has since been revoked.
+    """
+
+    def unpin(use: FileReference) -> FileReference:
+        latest = view.files.get_latest(use.kind, use.name) if use.kind is FileKind.SECRET else None
+        is_external = latest is not None and latest.labels.get(STACK_LABEL) != stack
+        return evolve(use, number=LATEST_FILE_NUMBER) if is_external else use
+
+    return evolve(spec, task=evolve(spec.task, files=tuple(map(unpin, spec.task.files))))
+
+
+def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec:
+    spec = _unpin_external_secrets(view, stack, spec)
     service = view.get_service_by_name(spec.name)
     if service is None:
         return spec
@@ -143,6 +163,8 @@ def _restore_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     def choose_version(use: FileReference) -> FileReference:
         # Another version number alone would replace the tasks. A job always gets the latest version.
         now_used, restored = current.get(get_file_key(use)), view.files.resolve_reference(use)
+        if now_used is not None and use.number == LATEST_FILE_NUMBER:
+            return evolve(use, number=now_used.number)
         if now_used is None or restored is None:
             return use
         is_same = is_job(spec) or has_same_content(restored, view.files.resolve_reference(now_used))

@@ -27,11 +27,13 @@ from swarm.model.store.store import Store
 from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.images.needs import filter_needed_references, find_image_consumers
 from swarm.plan.images.views import list_cluster_images
-from swarm.plan.requests.secrets import create_file, remove_files
+from swarm.plan.requests.secrets import create_file, remove_files, update_file
 from swarm.plan.requests.services import create_service, start_run
 from swarm.plan.stacks import history
+from swarm.wire.messages.secrets import UpdateFile
 from tests.plan.stacks.world import (
     LABELS,
+    PASSWORD,
     StackWorld,
     declare,
     job,
@@ -390,3 +392,15 @@ def test_rollback_that_fails_keeps_the_services_that_the_newer_version_needs() -
     world.roll_back_stack()
     assert world.finish().result is ReleaseResult.FAILED
     assert "web:2" in world.images("web") and world.images("cache") == ["cache:1"]
+
+
+def test_rollback_does_not_undo_the_rotation_of_an_external_secret() -> None:
+    world = StackWorld()
+    world.commit(*create_file(world.store, evolve(secret(b"leaked"), labels={}), world.now))
+    for version in (1, 2):
+        world.ship(declare(service("web", f"web:{version}", files=(PASSWORD,))))
+    rotation = UpdateFile(FileKind.SECRET, "shop_pw", b"rotated")
+    world.commit(*update_file(world.store, rotation, NodeId("a"), world.now))
+    world.pass_time(60)
+    assert world.roll_back_stack().restores == 1 and world.finish().error == ""
+    assert (world.images("web"), world.password_of("web")) == (["web:1"], b"rotated")
