@@ -54,6 +54,8 @@ class _ServiceMonitor:
         self.progress: ServiceProgress | None = None
         self.is_outdated = True
         """Whether the service has changed since its last examination began."""
+        self.is_advancing = False
+        """Whether the last examination found the service on its way to converging."""
         self.recheck_at: Instant | None = None
         self._stability = StableConvergenceFilter(compute_stable_period_s(service.spec, timeout_s or None))
         self._stall = StallGracePeriod(max(STALL_GRACE_S, timeout_s), is_strict=bool(timeout_s))
@@ -87,6 +89,7 @@ class _ServiceMonitor:
             return False
         steady_s = max(0.0, now - raw.began_at) if raw.began_at else 0.0
         self.progress = self._stability.evaluate(self._stall.evaluate(raw, now), now, steady_s)
+        self.is_advancing = not (self.progress.converged or raw.failed or raw.hopeless)
         self._work, self._paused_until = None, now + self._slices * PAUSE_PER_SLICE_S
         delay_s = STABLE_RECHECK_S if raw.converged else STALL_RECHECK_S if raw.hopeless else IDLE_RECHECK_S
         self.recheck_at = None if self.progress.converged else Instant(max(now + delay_s, self._paused_until))
@@ -114,6 +117,8 @@ class ReleaseMonitor:
 
     def __init__(self) -> None:
         self._monitors: dict[ServiceId, _ServiceMonitor] = {}
+        self._advanced_at: Instant | None = None
+        """The time of the last poll that found a service on its way to converging."""
 
     def mark_changed(self, service_id: ServiceId | None = None) -> bool:
         """Note that a service or one of its tasks has changed. None means all. Return True if the release is affected."""
@@ -147,8 +152,11 @@ class ReleaseMonitor:
                     return None
                 slices_left -= 1
                 is_examined = monitor.examine(view, now)
+        if any(monitor.is_advancing for _, _, monitor in watched):
+            self._advanced_at = now
+        has_recent_progress = self._advanced_at is not None and 0 <= now - self._advanced_at < STALL_GRACE_S
         for index, service, monitor in watched:
-            _judge_step(status, release, index, service, monitor)
+            _judge_step(status, release, index, service, monitor, has_recent_progress)
         status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
         status.ready = list_ready_steps(steps, applied, applied if only_creates_services(steps) else status.finished)
         if status.tolerated is not None and release.is_restoring:
@@ -166,9 +174,16 @@ def _is_monitored(step: ReleaseStep) -> bool:
 
 
 def _judge_step(
-    status: ReleaseStatus, release: Release, index: int, service: Service, monitor: _ServiceMonitor
+    status: ReleaseStatus,
+    release: Release,
+    index: int,
+    service: Service,
+    monitor: _ServiceMonitor,
+    has_recent_progress: bool,
 ) -> None:
-    """Add the verdict on one applied step to `status`."""
+    """Add the verdict on one applied step to `status`. `has_recent_progress` is True if any service of the release has
+    advanced within the stall grace period.
+    """
     step = release.steps[index]
     progress, name, update = monitor.progress, service.spec.name, service.update_status
     if progress is not None:
@@ -189,6 +204,9 @@ def _judge_step(
     elif progress.failed:
         reason = "" if progress.last_error in progress.text else f"; the last task {progress.last_error}"
         failure.text = f"{name} failed: {progress.text}{reason}"
+    elif progress.hopeless and has_recent_progress and step.verb is StepVerb.CREATE and not progress.is_refused:
+        # Many files omit `depends_on`, and let a new service crash until its database has started.
+        status.is_busy = True
     elif progress.hopeless:
         failure.text = f"{name} has not converged: {progress.hopeless}"
     else:

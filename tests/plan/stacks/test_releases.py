@@ -438,3 +438,16 @@ def test_migration_that_exceeds_its_time_limit_fails_the_release_and_is_retried(
     world.lasting = False
     assert world.ship(limited).result is ReleaseResult.SUCCEEDED
     assert world.runs() == ["migrate:1", "migrate:2", "migrate:2"]
+
+
+def test_new_service_may_crash_for_as_long_as_another_one_is_still_starting() -> None:
+    world = StackWorld()
+    world.broken.add("web:1")
+    world.lasting = True
+    world.deploy(declare(service("web", "web:1"), job("seed", "seed:1")))  # web needs the data, but does not say so
+    world.pass_time(3 * monitor.STALL_GRACE_S)
+    assert world.release.is_running
+    world.lasting = False
+    world.pass_time(monitor.STALL_GRACE_S / 2)
+    assert world.release.is_running
+    assert world.finish().error.startswith("shop_web has not converged")
