@@ -262,7 +262,9 @@ def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome |
         return None
     timeout_s = max(PREPARE_TIMEOUT_S, release.timeout_s)
     if now >= attempt.began_at + timeout_s:
-        return StepFailure(f"gave up after waiting {timeout_s:g} s for {waits_for}")
+        return StepFailure(
+            f"gave up after waiting {timeout_s:g} s for {waits_for}; a longer --timeout extends the wait"
+        )
     return _Outcome((requests,), Instant(attempt.began_at + timeout_s))
 
 

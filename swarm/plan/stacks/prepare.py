@@ -17,7 +17,7 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, Replicated, ServiceSpec, TaskSpec
-from swarm.model.stacks import Release, StackDeclaration, StepStage
+from swarm.model.stacks import Release, StackDeclaration, StepStage, StepVerb
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.scheduler.explain import explain_spec_placement
@@ -52,8 +52,11 @@ def find_executing_job(view: StoreView, release: Release) -> str:
 
     A migration that is stopped halfway may leave its database in a state that no version expects.
     """
-    for step in release.steps:
-        job = view.get_service_by_name(step.name) if step.stage is StepStage.JOBS else None
+    steps = [step for step in release.steps if step.stage is StepStage.JOBS]
+    if all(step.verb is StepVerb.WAIT for step in steps):
+        return ""  # The jobs stage changes nothing, and waits for the job by itself, however long that takes.
+    for step in steps:
+        job = view.get_service_by_name(step.name)
         if job is not None and is_unscheduled_job(job.spec) and is_job_executing(view, job):
             return step.name
     return ""

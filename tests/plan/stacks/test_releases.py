@@ -451,3 +451,12 @@ def test_new_service_may_crash_for_as_long_as_another_one_is_still_starting() ->
     world.pass_time(monitor.STALL_GRACE_S / 2)
     assert world.release.is_running
     assert world.finish().error.startswith("shop_web has not converged")
+
+
+def test_repeated_deploy_waits_for_a_long_migration_without_a_limit() -> None:
+    world = make_shop()
+    start_slow_migration(world)
+    world.deploy(shop(2))
+    world.pass_time(PREPARE_TIMEOUT_S + 60)
+    world.lasting = False
+    assert world.finish().error == "" and world.runs() == ["migrate:1", "migrate:2"]
