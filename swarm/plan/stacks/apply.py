@@ -74,6 +74,10 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     if user is not None:
         if user.access < UserRole.DEPLOYER:
             raise SwarmError(ErrorCode.DENIED, f"{user.name} is no longer allowed to deploy")
+        # The release may have been started with a stolen login. A cutoff in the future is due to clock skew, and was
+        # set before the author's current login was accepted.
+        if ctx.release.created_at < user.since <= ctx.now:
+            raise SwarmError(ErrorCode.DENIED, f"the logins of {user.name} were revoked after the release began")
         require_stack_ownership(user, ctx.release.stack)
         require_name_ownership(user, step.name)
     build = _build_service_changes if step.kind == "service" else _build_resource_changes

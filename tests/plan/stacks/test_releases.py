@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.errors import SwarmError
-from swarm.model.ids import NodeId
+from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import CronSchedule, Dependency, Placement, Replicated, UpdateConfig
 from swarm.model.stacks import FailurePolicy, ReleasePhase, ReleaseResult
@@ -460,3 +460,19 @@ def test_repeated_deploy_waits_for_a_long_migration_without_a_limit() -> None:
     world.pass_time(PREPARE_TIMEOUT_S + 60)
     world.lasting = False
     assert world.finish().error == "" and world.runs() == ["migrate:1", "migrate:2"]
+
+
+def test_revoking_the_logins_of_the_author_stops_the_release() -> None:
+    world = StackWorld()
+    world.set_users(ANNA)
+    world.ship(shop(1), author="@anna")
+    world.deploy(shop(2), author="@anna")
+    world.rehearsal.now = Instant(world.now + 1)
+    world.set_users(evolve(ANNA, since=world.now))
+    assert "were revoked" in world.finish().error and world.runs() == ["migrate:1"]
+
+
+def test_login_cutoff_from_a_clock_that_was_ahead_does_not_stop_a_release() -> None:
+    world = StackWorld()
+    world.set_users(evolve(ANNA, since=world.now + 3600))
+    assert world.ship(shop(1), author="@anna").error == ""
