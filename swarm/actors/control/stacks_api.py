@@ -115,13 +115,13 @@ class StacksApi(OperatorApiActor):
         for _ in range(WRITE_ATTEMPTS_MAX):
             view, now = await self._read_latest_view(), self._clock.now()
             check_manager_versions(view, (Create(Stack(name)),))
-            seen = view.stacks.get_latest_release(name)
+            seen = view.stacks.get(name), view.stacks.get_latest_release(name)  # the stack records each applied step
             scratch = await run_in_slices(validation.copy_store(view, name, draft.author))
             proposal = await run_in_slices(propose(scratch, evolve(draft, created_at=now)))
             if request.plan_only:
                 return evolve(proposal.result, release=0)
             view = self._local_view()
-            if view.stacks.get_latest_release(name) != seen:
+            if (view.stacks.get(name), view.stacks.get_latest_release(name)) != seen:
                 continue
             if proposal.release is None:
                 return proposal.result

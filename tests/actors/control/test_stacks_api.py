@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 import trio
 
+from swarm.actors.control import stacks_api
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.stacks_api import UPLOAD_TTL_S
 from swarm.model.hidden import get_registry_auth, replace_registry_auth
 from swarm.model.specs.networks import NetworkSpec
@@ -12,6 +16,7 @@ from swarm.model.stacks import ReleaseResult, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.model.users import UserRole
 from swarm.plan.stacks.declarations import batch_declaration
+from swarm.plan.stacks.specs import get_image
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.stacks import (
@@ -84,3 +89,33 @@ def test_deployer_is_checked_as_for_single_requests_and_can_roll_back() -> None:
         assert await list_results(world) == [ReleaseResult.SUCCEEDED] * 3
 
     assert_no_violations("deployer", story)
+
+
+def test_deploy_is_validated_again_if_the_running_release_advances_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    def declare_chain(first: int, others: int) -> DeployStack:
+        return DeployStack(
+            declare(service("a", f"a:{first}"), service("b", f"b:{others}", "a"), service("c", f"c:{others}", "b"))
+        )
+
+    async def story(world: World) -> None:
+        async def wait_for_image(name: str, image: str) -> None:
+            while get_image(get_service(world, name).spec) != image:
+                await trio.sleep(0.1)
+
+        async def run_slowly(work: Any) -> Any:
+            result = await run_in_slices(work)
+            await wait_for_image("shop_b", "b:2")
+            return result
+
+        world.executors = simulated_containers
+        await world.boot(1, 0)
+        await ask_as_admin(world, declare_chain(1, 1))
+        await trio.sleep(15)
+        await ask_as_admin(world, declare_chain(2, 2))
+        await wait_for_image("shop_a", "a:2")
+        monkeypatch.setattr(stacks_api, "run_in_slices", run_slowly)
+        await ask_as_admin(world, declare_chain(3, 1))
+        await trio.sleep(60)
+        assert get_image(get_service(world, "shop_b").spec) == "b:1"
+
+    assert_no_violations("overtaken", story)
