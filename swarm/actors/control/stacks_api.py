@@ -90,10 +90,13 @@ class StacksApi(OperatorApiActor):
 
     @handles(api.RollbackStack)
     def roll_back(self, request: api.RollbackStack, turn: Turn[api.DeployResult]) -> None:
-        def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
-            return validation.propose_rollback(scratch, draft, request.to_release, self._manager.entropy)
+        author = self._get_author(turn)
+        checks = validation.RequestChecks(authorize_step=partial(_authorize_restoring_step, author))
 
-        draft = Release(request.name, 0, ReleaseKind.ROLLBACK, self._get_author(turn))
+        def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
+            return validation.propose_rollback(scratch, draft, request.to_release, checks, self._manager.entropy)
+
+        draft = Release(request.name, 0, ReleaseKind.ROLLBACK, author)
         self.answer_in_job(turn, self._start_release, draft, request, propose)
 
     def _restore_hidden_fields(self, author: str, spec: ServiceSpec, service: Service) -> ServiceSpec:
@@ -250,3 +253,13 @@ def _authorize_step(author: str, view: StoreView, step: ReleaseStep, declaration
         request = api.build_step_request(step, declaration, view.get_service_by_name(step.name))
         if request is not None:
             authorize_message(view, user, request)
+
+
+def _authorize_restoring_step(author: str, view: StoreView, step: ReleaseStep, declaration: StackDeclaration) -> None:
+    """Raise DENIED unless the author may declare the network, secret or config that a rollback restores.
+
+    As in `svc rollback`, a restored service spec is checked only by `authorize_changes`, because it is a stored spec
+    and has fields that a request may not set.
+    """
+    if step.kind != "service":
+        _authorize_step(author, view, step, declaration)

@@ -133,7 +133,9 @@ def propose_deploy(
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
 
 
-def propose_rollback(scratch: Store, draft: Release, number: int | None, ids: IdGenerator) -> Slices[Proposal]:
+def propose_rollback(
+    scratch: Store, draft: Release, number: int | None, checks: RequestChecks, ids: IdGenerator
+) -> Slices[Proposal]:
     """Validate a rollback to the release `number`, or by default to the previous one. See `propose_deploy`."""
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     target = choose_rollback_target(scratch, draft.stack, number)
@@ -143,7 +145,7 @@ def propose_rollback(scratch: Store, draft: Release, number: int | None, ids: Id
     lost_images = tuple(find_lost_images(scratch, target))
     conflicts = list(find_name_conflicts(declaration, inventory))
     draft = evolve(draft, changes=steps, restores=target.number)
-    proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, RequestChecks(), ids)
+    proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, checks, ids)
     if lost_images:
         return Proposal(evolve(proposal.result, release=0, problems=(*lost_images, *proposal.result.problems)))
     return proposal

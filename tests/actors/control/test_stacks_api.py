@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.actors.control import stacks_api
 from swarm.actors.control.slices import run_in_slices
@@ -27,7 +28,7 @@ from swarm.wire.messages.stacks import (
     UploadStackFragment,
     WatchRelease,
 )
-from tests.plan.stacks.world import LABELS, declare, service
+from tests.plan.stacks.world import LABELS, PASSWORD, declare, secret, service
 from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_networks import simulated_containers
 from tests.sim.test_reply_canaries import ask_as_admin, get_service, log_in
@@ -119,3 +120,18 @@ def test_deploy_is_validated_again_if_the_running_release_advances_meanwhile(mon
         assert get_image(get_service(world, "shop_b").spec) == "b:1"
 
     assert_no_violations("overtaken", story)
+
+
+def test_deployer_cannot_regain_a_secret_driver_by_a_rollback() -> None:
+    async def story(world: World) -> None:
+        world.executors = simulated_containers
+        await world.boot(2, 0)
+        web = service("web", "web:1", replicas=0, files=(PASSWORD,))
+        for file in (evolve(secret(b""), driver="vault"), secret(b"plain")):
+            assert (await ask_as_admin(world, DeployStack(declare(web, files=(file,))))).problems == ()
+            await trio.sleep(15)
+        async with log_in(world, UserRole.DEPLOYER) as link:
+            refused = await link.ref("stacks").ask(RollbackStack("shop"), timeout_s=30)
+            assert [problem.code for problem in refused.problems] == ["denied"]
+
+    assert_no_violations("driver", story)

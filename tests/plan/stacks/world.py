@@ -102,7 +102,9 @@ class StackWorld(World):
         """Validate a rollback and store its release, without running the planners."""
         draft = Release("shop", 0, ReleaseKind.ROLLBACK, author, self.now)
         scratch = run_to_completion(validation.copy_store(self.store, "shop", author))
-        return self._start(run_to_completion(validation.propose_rollback(scratch, draft, number, self.ids)))
+        return self._start(
+            run_to_completion(validation.propose_rollback(scratch, draft, number, validation.RequestChecks(), self.ids))
+        )
 
     def _start(self, proposal: validation.Proposal) -> DeployResult:
         if (release := proposal.release) is not None:
