@@ -129,6 +129,13 @@ def _wait_for_start(context: Context, request: WatchRelease) -> None:
     """Wait until the steps that need not wait are applied, so that a script's next command finds the new services."""
     try:
         for progress in context.stream(request, timeout_s=DETACH_WAIT_S):
+            if progress.release.result is ReleaseResult.FAILED and progress.release.phase is ReleasePhase.PREPARE:
+                _exit_with_release_error(context, progress)
+            if progress.text and not context.quiet:
+                output.note(
+                    f"note: release {request.number} of {request.name} has changed no service yet: {progress.text}; "
+                    f"run `swarm stack history {request.name}` to see its result"
+                )
             if progress.has_started:
                 return
     except SwarmError:

@@ -140,3 +140,9 @@ def test_env_files_replace_dotenv_and_yield_to_the_environment(
     with pytest.raises(SystemExit, match="2"):
         stack.print_config(cluster, (), ("absent.env",))
     assert "--env-file absent.env" in capsys.readouterr().err
+
+
+def test_detach_says_when_no_service_has_been_changed(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    assert deploy(cluster, "1") == 0
+    assert deploy(cluster, "2", WaitOptions(detach=True)) == 0
+    assert "release 2 of shop has changed no service yet: fetching" in capsys.readouterr().err
