@@ -199,10 +199,12 @@ def _explain_outage(view: StoreView, tasks: Iterable[Task]) -> str:
 
 def evaluate_release(view: StoreView, id: str, now: Instant) -> Evaluation:
     """Report a stack whose last deploy or rollback failed, even if the stack has returned to the release before it."""
-    if view.stacks.get(id) is None:
+    releases = [it for it in view.stacks.list_releases(id) if it.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK)]
+    # `stack rm` deletes the history, but keeps the stack object while a volume or a secret is named after it.
+    if view.stacks.get(id) is None or not releases:
         return Healthy("the stack was removed")
-    for release in reversed(view.stacks.list_releases(id)):
-        if release.kind not in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK) or release.result is ReleaseResult.CANCELED:
+    for release in reversed(releases):
+        if release.result is ReleaseResult.CANCELED:
             continue
         if release.error:
             text = f"release {release.number} of stack {id} failed: {release.error}"

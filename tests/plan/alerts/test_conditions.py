@@ -11,6 +11,7 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ManagerStatus, Node, Service, Task, TaskStatus
 from swarm.model.one_off import OneOff
 from swarm.model.specs import CronSchedule, DiskSpace, Global, ReplicatedJob, RestartPolicy
@@ -24,6 +25,7 @@ from swarm.plan.alerts.disks import describe_low_disk, select_low_disks
 from swarm.plan.alerts.planner import AlertsMemory, AlertsPlanner
 from swarm.plan.cluster_events import build_events, reconstruct_events
 from swarm.plan.cron.history import SCHEDULE_STOPPED_SKIP_REASON
+from swarm.plan.stacks import history
 from tests.plan.volumes.replication_world import make_replicating_world
 from tests.plan.world import CountingIds, World, planners, spec
 
@@ -304,6 +306,17 @@ def test_each_failed_release_is_reported_until_one_succeeds() -> None:
     world.commit(Delete(Kind.STACK, "shop"))
     world.run()
     assert not world.store.alerts.list_firing()
+
+
+def test_removing_a_stack_resolves_its_alert_even_if_the_stack_object_stays() -> None:
+    world = make_world()
+    world.create(evolve(spec(), labels={STACK_LABEL: "shop"}))  # like a volume, it keeps the stack's name claimed
+    world.commit(Create(Stack("shop")), Create(Release("shop", 1, result=ReleaseResult.FAILED, error="web crashed")))
+    world.run()
+    world.commit(*history.delete_stack(world.store, "shop"))
+    world.run()
+    assert world.store.stacks.get("shop") is not None
+    assert list_alerts(world) == ["release-failed shop resolved"]
 
 
 def test_copy_is_overdue_after_two_intervals_and_five_minutes() -> None:
