@@ -17,7 +17,7 @@ from swarm.model.ids import NEVER, Instant, NodeId, ServiceId
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global, Replicated
-from swarm.model.stacks import ReleaseKind, ReleaseResult
+from swarm.model.stacks import ReleaseKind, ReleasePhase, ReleaseResult
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -204,7 +204,8 @@ def evaluate_release(view: StoreView, id: str, now: Instant) -> Evaluation:
     if view.stacks.get(id) is None or not releases:
         return Healthy("the stack was removed")
     for release in reversed(releases):
-        if release.result is ReleaseResult.CANCELED:
+        # The error of a canceled release is only the reason for the cancellation, unless the release had already failed.
+        if release.result is ReleaseResult.CANCELED and release.phase is not ReleasePhase.ROLLBACK:
             continue
         if release.error:
             text = f"release {release.number} of stack {id} failed: {release.error}"

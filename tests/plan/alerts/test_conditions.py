@@ -15,7 +15,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ManagerStatus, Node, Service, Task, TaskStatus
 from swarm.model.one_off import OneOff
 from swarm.model.specs import CronSchedule, DiskSpace, Global, ReplicatedJob, RestartPolicy
-from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, Stack
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, Stack
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
 from swarm.model.versions import ALERTS_VERSION
@@ -317,6 +317,24 @@ def test_removing_a_stack_resolves_its_alert_even_if_the_stack_object_stays() ->
     world.run()
     assert world.store.stacks.get("shop") is not None
     assert list_alerts(world) == ["release-failed shop resolved"]
+
+
+@pytest.mark.parametrize(
+    ("phase", "error", "expected"),
+    [(ReleasePhase.ROLLOUT, "", []), (ReleasePhase.ROLLBACK, "web crashed", ["release-failed shop"])],
+)
+def test_canceling_a_release_neither_raises_nor_resolves_an_alert(
+    phase: ReleasePhase, error: str, expected: list[str]
+) -> None:
+    world = make_world()
+    world.commit(Create(Stack("shop", release=2)), Create(Release("shop", 1, result=ReleaseResult.SUCCEEDED)))
+    world.commit(Create(Release("shop", 2, phase=phase, error=error)))
+    world.run()
+    cancellation = history.cancel_release(world.store, "shop", "the cluster was restored from a backup", world.now)
+    assert cancellation
+    world.commit(*cancellation)
+    world.run()
+    assert list_alerts(world) == expected
 
 
 def test_copy_is_overdue_after_two_intervals_and_five_minutes() -> None:
