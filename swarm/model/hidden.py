@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from base64 import urlsafe_b64encode
 
 from attrs import evolve
@@ -20,6 +21,13 @@ UNCHANGED_REGISTRY_AUTH = urlsafe_b64encode(b'{"hidden": true, "same": true}').d
 """The placeholder for `registry_auth` in the reply to a planned update. It indicates that the request's credentials are
 the same as the stored credentials.
 """
+
+_PASSWORD_IN_TEXT_PATTERN = re.compile(r"(?<=[,\s'\"])(pass(?:word)?2?=)(?:[^,]|,,)+")
+
+
+def redact_mount_passwords(text: str) -> str:
+    """Hide the passwords in a message. The engine's error for a failed mount repeats the mount's options."""
+    return _PASSWORD_IN_TEXT_PATTERN.sub(rf"\1{HIDDEN_PLACEHOLDER}", text) if "pass" in text else text
 
 
 def get_registry_auth(spec: ServiceSpec) -> str:

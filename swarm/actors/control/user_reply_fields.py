@@ -25,7 +25,7 @@ from swarm.model import specs
 from swarm.model.alerts import Alert
 from swarm.model.cluster import Cluster, JoinTokens, ManagerLock, RootRotation
 from swarm.model.cron.runs import JobRun
-from swarm.model.hidden import HIDDEN_PLACEHOLDER, HIDDEN_REGISTRY_AUTH
+from swarm.model.hidden import HIDDEN_PLACEHOLDER, HIDDEN_REGISTRY_AUTH, redact_mount_passwords
 from swarm.model.objects import (
     ClusterFile,
     ExecRecord,
@@ -171,7 +171,6 @@ _CREDENTIAL_OPTION_PATTERN = re.compile(rf"(?<![a-z])({_CREDENTIAL_KEY_REGEX}=)(
 """A pattern that matches a credential in mount options. The match includes doubled commas, which the kernel treats as
 part of a password.
 """
-_PASSWORD_IN_TEXT_PATTERN = re.compile(r"(?<=[,\s'\"])(pass(?:word)?2?=)(?:[^,]|,,)+")
 _CREDENTIAL_NAME_PATTERN = re.compile(rf"{_CREDENTIAL_KEY_REGEX}\Z", re.IGNORECASE)
 _URL_USERINFO_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 
@@ -191,7 +190,7 @@ def filter_text(recipient: ReplyRecipient, text: str) -> str:
         if hidden := {name for name in names if not owns_name(recipient.person, name)}:
             # A secret driver's error may repeat the name without any context, so replace every occurrence.
             text = _WORD_PATTERN.sub(lambda word: HIDDEN_PLACEHOLDER if word[0].casefold() in hidden else word[0], text)
-    return _PASSWORD_IN_TEXT_PATTERN.sub(rf"\1{HIDDEN_PLACEHOLDER}", text) if "pass" in text else text
+    return redact_mount_passwords(text)
 
 
 def _filter_texts(recipient: ReplyRecipient, texts: tuple[str, ...]) -> tuple[str, ...]:

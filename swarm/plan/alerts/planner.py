@@ -19,6 +19,7 @@ from attrs import define, evolve, field
 from swarm.model.alerts import Alert, AlertKind
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
+from swarm.model.hidden import redact_mount_passwords
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.stacks import Release, Stack
@@ -132,10 +133,9 @@ class AlertsPlanner:
             if due_at is not None and due_at <= now:
                 due_at = None
                 if isinstance(result, Problem):
-                    name, text = (
-                        sanitize_alert_text(result.name, ALERT_NAME_BYTES_MAX),
-                        sanitize_alert_text(result.text),
-                    )
+                    name = sanitize_alert_text(result.name, ALERT_NAME_BYTES_MAX)
+                    # The text leaves the cluster without passing the filter for users' replies.
+                    text = sanitize_alert_text(redact_mount_passwords(result.text))
                     fired = Alert(ids.new(), kind, id, name, text, now, next(numbers), occurrence=result.occurrence)
                     changes.append(Create(fired))
                 elif isinstance(result, Healthy) and alert is not None:

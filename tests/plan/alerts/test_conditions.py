@@ -223,6 +223,16 @@ def test_service_on_a_lost_node_is_down_until_it_is_removed(mode: Global | None)
     assert list_alerts(world) == ["node-down a", "service-down web resolved"]
 
 
+def test_mount_password_in_a_task_error_is_not_stored_in_the_alert() -> None:
+    world = make_world()
+    world.create(spec(restart=ONCE))
+    world.run()
+    error = "failed to mount //nas/data, data: username=anna,password=canary,vers=3.0: permission denied"
+    world.report(world.running()[0].id, TaskState.FAILED, error=error)
+    world.pass_time(61)
+    assert get_last_text(world) == f"service web has no running task: {error.replace('canary', '***')}"
+
+
 def test_progress_of_starting_tasks_marks_nothing_dirty() -> None:
     world = make_world()
     world.create(spec())
