@@ -242,4 +242,6 @@ def sanitize_alert_text(text: str, bytes_max: int = ALERT_TEXT_BYTES_MAX) -> str
     encoded = "".join(char if char.isprintable() else " " for char in text[: bytes_max + 1]).encode()
     if len(encoded) <= bytes_max:
         return encoded.decode()
-    return encoded[: bytes_max - len("...")].decode(errors="ignore") + "..."
+    kept = encoded[: bytes_max - len("...")].decode(errors="ignore")
+    # Cut between words, because replies redact the names of secrets only if they are complete.
+    return f"{kept[: kept.rfind(' ') + 1] or kept}..."

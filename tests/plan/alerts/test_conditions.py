@@ -233,6 +233,11 @@ def test_mount_password_in_a_task_error_is_not_stored_in_the_alert() -> None:
     assert get_last_text(world) == f"service web has no running task: {error.replace('canary', '***')}"
 
 
+def test_long_text_is_cut_between_words() -> None:
+    assert planner.sanitize_alert_text("cannot read secret bank_key: timed out", 27) == "cannot read secret ..."
+    assert planner.sanitize_alert_text("x" * 30, 10) == "xxxxxxx..."
+
+
 def test_progress_of_starting_tasks_marks_nothing_dirty() -> None:
     world = make_world()
     world.create(spec())
