@@ -79,6 +79,23 @@ def test_unacknowledged_alert_is_repeated_by_the_next_leader_with_the_same_id() 
     assert_no_violations("1", story)
 
 
+def test_lost_node_is_reported_although_the_leader_keeps_changing() -> None:
+    async def story(world: World) -> None:
+        receiver = await boot_with_webhooks(world, managers=3)
+        await world.crash("w1", power=True)
+        for _ in range(12):
+            leader = get_leader_name(world)
+            await world.crash(leader)
+            await trio.sleep(3)
+            world.start(leader)
+            await trio.sleep(15)
+            if receiver.entries:
+                break
+        assert [entry[1:] for entry in receiver.entries] == [("node-down", "firing")]
+
+    assert_no_violations("1", story)
+
+
 def test_restored_cluster_announces_itself_and_repeats_an_alert_that_is_newer_than_the_backup() -> None:
     async def story(world: World) -> None:
         receiver = await boot_with_webhooks(world, managers=1)
