@@ -15,12 +15,12 @@ from swarm.plan.formatting import pluralize
 from swarm.plan.progress.counts import count_service_tasks, is_failing_repeatedly
 
 TASK_START_GRACE_S = 60.0
-"""Seconds for which a new task may be starting before it counts as missing. Pulling an image can take that long."""
+"""Seconds for which a new task may be starting before it is reported."""
 
 
 def check_service_health(view: StoreView, service: Service, now: Instant) -> list[Finding]:
-    """Return a finding if the service lacks tasks, keeps failing or has a paused update, and a suggestion if it is a
-    job whose last run failed.
+    """Return a finding if the service lacks tasks, keeps failing or has a paused update, and a suggestion if it is slow
+    to start or is a job whose last run failed.
     """
     name = service.spec.name
     if not isinstance(service.spec.mode, Replicated | Global):
@@ -30,10 +30,17 @@ def check_service_health(view: StoreView, service: Service, now: Instant) -> lis
         text = f"run {last_run.number} of job {name} failed"
         return [Finding(Check.SERVICE, text, f"swarm svc runs {quote_for_shell(name)}", is_suggestion=True)]
     problems = _list_problems(view, service, now)
-    if not problems:
+    remedy = f"swarm svc why {quote_for_shell(name)}"
+    if problems:
+        return [Finding(Check.SERVICE, truncate_node_text(f"service {name} {' and '.join(problems)}"), remedy)]
+    slow = sum(
+        _is_task_warming_up(task) and now - task.created_at >= TASK_START_GRACE_S
+        for task in view.tasks_of_service(service.id)
+    )
+    if not slow:
         return []
-    text = truncate_node_text(f"service {name} {' and '.join(problems)}")
-    return [Finding(Check.SERVICE, text, f"swarm svc why {quote_for_shell(name)}")]
+    text = f"service {name} has {pluralize(slow, 'task')} still starting"
+    return [Finding(Check.SERVICE, text, remedy, is_suggestion=True)]
 
 
 def _list_problems(view: StoreView, service: Service, now: Instant) -> list[str]:
@@ -47,7 +54,7 @@ def _list_problems(view: StoreView, service: Service, now: Instant) -> list[str]
             problems.append(f"has {counts.running} of {pluralize(counts.desired, 'task')} running")
     if counts.desired and is_failing_repeatedly(view, service, now):
         problems.append("keeps failing")
-    if update in PAUSED_UPDATE_STATES:
+    if counts.desired and update in PAUSED_UPDATE_STATES:
         problems.append(f"has a paused {'update' if update is UpdateState.PAUSED else 'rollback'}")
     return problems
 
@@ -60,4 +67,10 @@ def _is_delay_explained(view: StoreView, task: Task, now: Instant) -> bool:
         spec = view.spec_of(task)
         return spec is not None and is_waiting_for_volume(spec, task)
     # A replacement for a failed task is new too, but in a crash loop it always is.
-    return not task.restarts and now - task.created_at < TASK_START_GRACE_S
+    return _is_task_warming_up(task) or (not task.restarts and now - task.created_at < TASK_START_GRACE_S)
+
+
+def _is_task_warming_up(task: Task) -> bool:
+    """Return True if a slot's first attempt is pulling its image or awaiting its first health check, without an error."""
+    is_starting = task.status.state in (TaskState.PREPARING, TaskState.STARTING)
+    return is_starting and task.is_live and not task.restarts and not task.status.error
