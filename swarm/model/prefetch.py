@@ -40,6 +40,10 @@ class PrefetchResult:
     """The reason why the pull failed or is delayed."""
 
 
-def make_update_prefetch_id(revision: int) -> str:
-    """Return the ID of the requests that an update to this revision makes."""
-    return f"revision {revision}"
+def make_update_prefetch_id(revision: int, created_at: float) -> str:
+    """Return the ID of the requests that an update to this revision makes.
+
+    The ID includes the revision's creation time, because a restore from a backup reuses revision numbers while the nodes
+    remember their earlier answers.
+    """
+    return f"revision {revision} {created_at}"

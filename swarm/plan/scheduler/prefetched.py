@@ -49,9 +49,10 @@ def place_on_prefetching_nodes(scheduler_run: SchedulerRun, group: PendingGroup,
 
 def _find_prefetching_task(view: StoreView, task: Task, spec: ServiceSpec) -> Task | None:
     """Return the predecessor of an update step if its node was asked to pull the step's image, otherwise None."""
-    if task.origin is not TaskOrigin.UPDATE:
+    revision = view.revision(task.service_id, task.revision) if task.origin is TaskOrigin.UPDATE else None
+    if revision is None:
         return None
-    request_id = make_update_prefetch_id(task.revision)
+    request_id = make_update_prefetch_id(revision.number, revision.created_at)
     for old in view.slots_of_service(task.service_id).get(task.slot, ()):
         if old.prefetch is not None and old.prefetch.id == request_id and (old_spec := view.spec_of(old)) is not None:
             # New placement preferences are a request to spread the tasks differently.

@@ -117,7 +117,7 @@ class ServiceContext:
     is_updating: bool = field(init=False)
     """Whether an update or rollback is in progress."""
     is_halted: bool = field(init=False)
-    """Whether an update or rollback is paused, in which case no task is replaced until the user intervenes."""
+    """Whether an update or rollback is paused, in which case it replaces no task."""
     rolling_back: bool = field(init=False)
     _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
@@ -182,7 +182,8 @@ class ServiceContext:
     @property
     def prefetch_id(self) -> str:
         """The ID of the requests to pull the image of the current revision."""
-        return make_update_prefetch_id(self.service.revision)
+        revision = self.view.revision(self.service.id, self.service.revision)
+        return make_update_prefetch_id(self.service.revision, 0.0 if revision is None else revision.created_at)
 
     def get_prefetch_state(self, task: Task) -> PrefetchState | None:
         """Return how far a live task's node is with pulling the current revision's image, or None if it was not asked."""

@@ -13,6 +13,7 @@ from swarm.model.changes import Advance, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import (
     ClusterSettings,
     ContainerSpec,
@@ -285,6 +286,23 @@ def test_daemon_restart_during_a_pull_stops_no_task(shape: str) -> None:
     world.slow.clear()
     world.pass_time(60)
     assert world.programs() == ["v2"] * len(before)
+
+
+def test_update_after_a_restore_ignores_the_answer_to_a_lost_revision_with_the_same_number() -> None:
+    lost = start_world(mode=Replicated(1))
+    lost.refused.add("bad")
+    lost.declare(make_web("bad", mode=Replicated(1)))
+    lost.run()
+    answer = lost.running()[0].status.prefetch
+    assert answer is not None and answer.state is PrefetchState.FAILED
+
+    restored = start_world(mode=Replicated(1))
+    restored.pass_time(600)
+    (old,) = restored.running()
+    restored.commit(Advance(old.id, status=evolve(old.status, prefetch=answer)))  # the node still remembers it
+    restored.declare(make_web("v2", mode=Replicated(1)))
+    restored.pass_time(60)
+    assert restored.programs() == ["v2"] and restored.update_state() is UpdateState.COMPLETED
 
 
 def test_update_does_not_wait_for_a_pull_by_an_engine_that_is_down() -> None:
