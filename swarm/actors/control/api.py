@@ -117,6 +117,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, VolumesApi):
         """Commit a write, serializing the writes of users who have a quota.
 
         The store detects conflicts by object, so two new services could each fit the quota and exceed it together.
+        Releases do not take this lock; see `add_quota_guards`.
         """
         has_quota = author is not None and find_user(self._local_view(), author).quota is not None
         async with self._quota_lock if has_quota else nullcontext():

@@ -19,7 +19,7 @@ from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
-from swarm.plan.requests.authorization import authorize_changes
+from swarm.plan.requests.authorization import add_quota_guards, authorize_changes
 from swarm.plan.requests.stack_registration import register_new_stacks
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error, set_change_authors
 from swarm.runtime.actor import Actor
@@ -125,6 +125,7 @@ class OperatorApiActor(Actor):
             group, decided = await decide(view)
             if author is not None:
                 group = register_new_stacks(view, authorize_changes(view, group, author), author, self._clock.now())
+                group = add_quota_guards(view, group, author)
             check_manager_versions(view, group)
             if author is not None:
                 group = set_change_authors(view, group, author, self._clock.now())

@@ -12,10 +12,11 @@ from attrs import evolve
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import ClusterFile, Revision, Service, Volume, make_name_key
+from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
 from swarm.model.specs import ServiceSpec, TaskSpec
+from swarm.model.stacks import Stack
 from swarm.model.store.view import StoreView
-from swarm.model.users import USER_PREFIX, User, UserRole, owns_name
+from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
 from swarm.model.versions import ACCESS_CONTROL_VERSION
 from swarm.model.volumes.replicas import ReplicationPolicy
 from swarm.plan.access.requirements import describe_image_refusal
@@ -59,6 +60,22 @@ def authorize_changes(view: StoreView, transaction: Transaction, author: NodeId)
         return change
 
     return tuple(map(replace_spec, transaction)) if specs else transaction
+
+
+def add_quota_guards(view: StoreView, transaction: Transaction, author: NodeId) -> Transaction:
+    """Return the transaction, extended so that it conflicts with concurrent release steps that use the same quota.
+
+    The store detects conflicts by object, so two changes could each fit a quota and exceed it together. Every release
+    step updates its stack. A change that updates the stack too is therefore checked again if a step commits first, and
+    vice versa.
+    """
+    user = find_author(view, author)
+    written = [change.object for change in transaction if isinstance(change, Create | Update)]
+    if user is None or user.quota is None or not any(isinstance(it, Revision | Task) for it in written):
+        return transaction
+    guarded = {it.name for it in written if isinstance(it, Stack)}
+    busy = [stack for stack in view.stacks.all() if view.stacks.get_running_release(stack.name) is not None]
+    return (*transaction, *(Update(it) for it in busy if it.name not in guarded and owns_stack(user, it.name)))
 
 
 def _find_current_spec(view: StoreView, id: ServiceId) -> ServiceSpec | None:

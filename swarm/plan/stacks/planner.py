@@ -38,6 +38,7 @@ from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.audit.records import record_transaction
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
+from swarm.plan.requests.authorization import add_quota_guards
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.services.job_triggers import is_job
@@ -282,7 +283,8 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int) -> 
     verb = StepVerb.UPDATE if step.verb is StepVerb.PROPAGATE else step.verb
     source = f"release {release.number} of {release.stack}"
     request = AuditRecord(ctx.now, release.author, source, f"{step.kind}.{verb.value}", (f"{step.kind}/{step.name}",))
-    return (*transaction, AppendAudit(record_transaction(view, changes, request, ctx.now)))
+    audit = AppendAudit(record_transaction(view, changes, request, ctx.now))
+    return (*add_quota_guards(view, transaction, ctx.author), audit)
 
 
 def _get_step_phase(view: StoreView, step: ReleaseStep) -> ReleasePhase:

@@ -185,3 +185,15 @@ def test_long_description_is_cut_between_words() -> None:
 def test_label_of_the_docker_cli_is_kept_with_the_image() -> None:
     stored = service("web", "web:1", labels={**LABELS, "com.docker.stack.image": "web:1"})
     assert merge_with_stored_spec(stored, service("web", "web:1")) == stored
+
+
+def test_concurrent_releases_cannot_exceed_a_quota_together() -> None:
+    world = StackWorld()
+    world.set_users(evolve(ANNA, stacks=("shop", "blog"), quota=Quota(tasks=3)))
+    for name in ("shop", "blog"):
+        web = evolve(service("web", "web:1", replicas=2), name=f"{name}_web", labels={STACK_LABEL: name})
+        assert world.deploy(StackDeclaration(name, services=(web,)), author="@anna").problems == ()
+    world.pass_time(1)
+    assert len(list(world.store.services())) == 1
+    errors = [release.error for name in ("shop", "blog") for release in world.store.stacks.list_releases(name)]
+    assert sum("4 tasks, but the quota is 3" in error for error in errors) == 1
