@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
@@ -23,6 +23,7 @@ from swarm.commands.common.progress import (
 )
 from swarm.model.objects import Service
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
+from swarm.model.users import UserRole, is_in_stack
 from swarm.plan.stacks.declarations import batch_declaration
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ListServices
@@ -36,6 +37,7 @@ from swarm.wire.messages.stacks import (
     UploadStackFragment,
     WatchRelease,
 )
+from swarm.wire.messages.users import WhoAmI
 
 REQUEST_BYTES_MAX = 1024 * 1024
 """The size above which a declaration is sent in several requests. A request may have 2 MiB."""
@@ -46,8 +48,16 @@ CHANGES_SHOWN_MAX = 4
 
 
 # --- starting ------------------------------------------------------------------------------------------------------
-def send_deploy(context: Context, request: DeployStack) -> DeployResult | None:
-    """Send a deploy, in several requests if it is large. Return None if the cluster is too old to store releases."""
+@frozen
+class ReleasesUnavailable:
+    """The reason why a request must be carried out step by step instead of as a release."""
+
+    reason: str
+    remedy: str
+
+
+def send_deploy(context: Context, request: DeployStack) -> DeployResult | ReleasesUnavailable:
+    """Send a deploy, in several requests if it is large."""
     *batches, last = batch_declaration(request.declaration, REQUEST_BYTES_MAX)
     try:
         upload = ""
@@ -55,12 +65,37 @@ def send_deploy(context: Context, request: DeployStack) -> DeployResult | None:
             upload = context.ask_or_raise(UploadStackFragment(batch, upload), DAEMON_REQUEST_TIMEOUT_S).id
         return context.ask_or_raise(evolve(request, declaration=last, upload=upload), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
-        if is_unsupported(error):
-            return None
-        fail(error)
+        return find_fallback(context, error, request.declaration.name, is_plan=request.plan_only) or fail(error)
 
 
-def is_unsupported(error: SwarmError) -> bool:
+def find_fallback(
+    context: Context, error: SwarmError, name: str, *, is_plan: bool = False
+) -> ReleasesUnavailable | None:
+    """Return why a refused request about the stack `name` may still succeed as single requests, or None if it cannot.
+
+    The leader authorizes each single request, so the fallback grants nothing.
+    """
+    if _is_unsupported(error):
+        remedy = "upgrade every manager, and the node that this command talks to"
+        return ReleasesUnavailable("a node runs an older version of swarm", remedy)
+    if error.code is not ErrorCode.DENIED:
+        return None
+    try:
+        user = context.ask_or_raise(WhoAmI(), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError:
+        return None  # the caller reports the original error
+    if user.access is UserRole.VIEWER and is_plan:
+        return ReleasesUnavailable(f"{user.name} is a viewer", "ask an admin for the deployer role")
+    # A grant such as `shop_web` covers some objects of the stack `shop`, but not the stack and its history.
+    has_stack_grant = any(is_in_stack(name, grant) for grant in user.stacks)
+    if user.access is UserRole.DEPLOYER and not has_stack_grant and any(is_in_stack(it, name) for it in user.stacks):
+        return ReleasesUnavailable(
+            f"{user.name} may change only a part of {name}", f"ask an admin for the stack {name}"
+        )
+    return None
+
+
+def _is_unsupported(error: SwarmError) -> bool:
     """Return True if a request about releases failed because a node or manager runs an older version."""
     # Older nodes report this only in the text, whose wording differs between their versions.
     is_unknown = error.code is ErrorCode.INVALID and "message 'stacks." in error.text

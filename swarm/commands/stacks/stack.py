@@ -113,8 +113,8 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         declaration, options.prune, options.plan, on_failure=options.on_failure, timeout_s=wait.timeout_s or 0.0
     )
     result = releases.send_deploy(context, request)
-    if result is None:
-        result = _deploy_stepwise(context, declaration, options)
+    if isinstance(result, releases.ReleasesUnavailable):
+        result = _deploy_stepwise(context, declaration, options, result)
     else:
         _show_plan(context, declaration, result)
     if not options.plan:
@@ -129,17 +129,21 @@ def _show_plan(context: Context, declaration: StackDeclaration, result: DeployRe
             warn_about_trailing_newline(file.kind, file.name, file.data)
 
 
-def _deploy_stepwise(context: Context, declaration: StackDeclaration, options: DeployOptions) -> DeployResult:
+def _deploy_stepwise(
+    context: Context, declaration: StackDeclaration, options: DeployOptions, cause: releases.ReleasesUnavailable
+) -> DeployResult:
     """Deploy without a release. The result lists the changed services as unfinished."""
     if options.on_failure is FailurePolicy.ROLLBACK:
-        hint = "upgrade every manager, and the node that this command talks to; or deploy without --on-failure"
-        exit_with_error("--on-failure rollback needs releases, which this cluster does not support yet", hint=hint)
+        hint = f"{cause.remedy}; or deploy without --on-failure"
+        exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
     stepwise = StepwiseDeploy(context, declaration)
     result = stepwise.plan(options.prune)
     _show_plan(context, declaration, result)
-    if result.steps and not context.quiet:
+    if result.steps and not context.quiet and options.plan:
+        output.note(f"note: {cause.reason}, so the leader has not validated this plan, and a deploy may be refused")
+    elif result.steps and not context.quiet:
         output.note(
-            "note: a node runs an older version of swarm, so the changes are sent one by one: they are not validated "
+            f"note: {cause.reason}, so the changes are sent one by one: they are not validated "
             "together, and `swarm stack rollback` cannot undo them"
         )
     if options.plan:
@@ -249,6 +253,6 @@ def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> boo
     try:
         return context.ask_or_raise(RemoveStack(name, keeps_history), DAEMON_REQUEST_TIMEOUT_S).had_releases
     except SwarmError as error:
-        if releases.is_unsupported(error):
+        if releases.find_fallback(context, error, name):
             return False
         fail(error)

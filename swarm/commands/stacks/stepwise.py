@@ -1,4 +1,4 @@
-"""Deploys a stack with one request per step, for a cluster in which a manager is too old to store releases.
+"""Deploys a stack with one request per step, if a manager is too old to store releases or the user may not start one.
 
 The steps are those that a release would have. They are not validated together, and a failure leaves the earlier ones
 applied.
