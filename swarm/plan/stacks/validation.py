@@ -6,7 +6,7 @@ and collects all problems. `--plan` is the same computation without the commit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from attrs import evolve, frozen
 
@@ -22,6 +22,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep, Stack, StackDeclaration, StepVerb
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
+from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
 from swarm.plan.requests.stack_registration import has_labeled_objects
@@ -109,7 +110,7 @@ def propose_deploy(
     inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
     conflicts, warnings = (
         find_conflicts(declaration, inventory),
-        list(find_empty_volume_warnings(declaration, inventory)),
+        [*find_empty_volume_warnings(declaration, inventory), *_find_creator_warnings(scratch, user, draft.stack)],
     )
 
     def restore_or_report(spec: ServiceSpec, service: Service) -> ServiceSpec:
@@ -131,6 +132,20 @@ def propose_deploy(
     warnings += proposal.result.warnings
     notes = tuple(list_notes(declaration, inventory, prune))
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
+
+
+def _find_creator_warnings(view: StoreView, author: User | None, name: str) -> Iterator[str]:
+    """Warn an admin if a deployer who was never granted this stack's name owns it by having created it."""
+    stack = view.stacks.get(name)
+    if stack is None or view.cluster is None or (author is not None and author.access is not UserRole.ADMIN):
+        return
+    for user in view.cluster.people:
+        is_creator = stack.created_by == f"{USER_PREFIX}{user.name}" and user.access is UserRole.DEPLOYER
+        if is_creator and is_granted(user, name) and name.casefold() not in map(str.casefold, user.stacks):
+            yield (
+                f"stack {name} was created by the deployer {user.name}, who can change its services and use its "
+                "secrets; choose another name if that is not intended"
+            )
 
 
 def propose_rollback(

@@ -197,3 +197,15 @@ def test_concurrent_releases_cannot_exceed_a_quota_together() -> None:
     assert len(list(world.store.services())) == 1
     errors = [release.error for name in ("shop", "blog") for release in world.store.stacks.list_releases(name)]
     assert sum("4 tasks, but the quota is 3" in error for error in errors) == 1
+
+
+@pytest.mark.parametrize(("grants", "is_warned"), [(("shop",), True), (("shop", "shop_prod"), False)])
+def test_admin_is_warned_about_a_stack_that_a_deployer_created(grants: tuple[str, ...], is_warned: bool) -> None:
+    world = StackWorld()
+    world.set_users(evolve(ANNA, stacks=grants))
+    web = service("prod_web", "web:1", labels={STACK_LABEL: "shop_prod"})
+    declaration = StackDeclaration("shop_prod", services=(web,))
+    world.deploy(declaration, author="@anna")
+    assert world.deploy(declaration, author="@anna", plan_only=True).warnings == ()
+    warnings = world.deploy(declaration, plan_only=True).warnings
+    assert any("created by the deployer anna" in warning for warning in warnings) == is_warned
