@@ -28,6 +28,7 @@ import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from http.client import HTTPException
 from pathlib import Path
 
 from attrs import frozen
@@ -129,7 +130,10 @@ class Machine:
     def is_serving(self, content: bytes) -> bool:
         """Return True if the machine's web server responds with this content."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with suppress(OSError), opener.open(f"http://{self.address}:{PORT}/source", timeout=0.2) as response:
+        with (
+            suppress(OSError, HTTPException),
+            opener.open(f"http://{self.address}:{PORT}/source", timeout=0.2) as response,
+        ):
             return bool(response.read() == content)
         return False
 
