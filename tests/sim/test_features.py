@@ -55,7 +55,7 @@ NOT_COMMANDS: Final[Mapping[str, str]] = {
     "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",
     "docker.connect": "it opens a tunnel to the Docker API, which sends the requests above",
 }
-SUBSETS: Final = (ALL, "volumes", "images,schedules,fencing")
+SUBSETS: Final = (ALL, "volumes,copies", "images,schedules,fencing", "users,releases")
 """The feature sets that the seeds cycle through. A small subset reaches its rare commands sooner."""
 SEEDS: Final = [str(number) for number in range(1, 41)]
 """The seeds to run. The test stops once all writes were sent; the rest are a margin, since any product change alters

@@ -55,6 +55,7 @@ ESCALATIONS = (
     {"mounts": (Mount("/h", f"{STACK}_h", driver_options={"type": "tmpfs", "device": "/", "o": '{{"bind"}}'}),)},
 )
 APPLY_S = 0.5
+REVOKE_AFTER_S = (0.1, 1.0, 3.0)
 DIAL_S = 5.0
 ASK_S = 30.0
 
@@ -109,11 +110,14 @@ class Users(Feature):
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
 
     async def use_token(self) -> None:
-        """Send the following requests with a new access token in place of the login."""
+        """Send the following requests with a new access token in place of the login, and perhaps revoke it in use."""
         created = await self.story.ask_as_admin(CreateAccessToken(USER, self.draw.pick((60.0, 86400.0))))
         key = generate_key(self.draw.bytes(KEY_RANDOM_BYTES))
         issued = await self.story.ask_as_admin(ExchangeAccessToken(created.token, create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
+        if self.draw.one_in(2):
+            await trio.sleep(self.draw.pick(REVOKE_AFTER_S))
+            await self.revoke_token()
 
     async def revoke_token(self) -> None:
         user = self._find_user()
