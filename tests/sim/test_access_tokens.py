@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.actors.control.credential_usage import STORE_DELAY_S
+from swarm.actors.control.users import UsersApi
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.model.changes import Update
 from swarm.model.states import Role
 from swarm.model.users import UserRole
 from swarm.model.versions import ACCESS_TOKENS_VERSION, compute_transaction_version
+from swarm.plan.user_logins import revoke_credentials
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World, run_world
 from swarm.wire.local_link import open_link_over_transport
@@ -200,5 +204,22 @@ def test_new_login_does_not_revive_a_revoked_login_whose_certificate_starts_at_t
         assert "no longer valid" in await ask(stolen, ListServices())
         await world.ask("m1", WriteUser("anna", is_new=False, revokes=True), to="people")
         assert "no longer valid" in await ask(laptop, ListServices())
+
+    assert run_world("1", story).violations == []
+
+
+def test_revocation_that_only_the_read_barrier_reveals_prevents_renewal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lagging manager authorizes the request, and its barrier returns before it has closed the user's links."""
+
+    async def read_view_with_revocation(api: UsersApi) -> Any:
+        cluster = api._local_view().cluster
+        users = tuple(revoke_credentials(user, api._clock.now()) for user in cluster.people)
+        return SimpleNamespace(cluster=evolve(cluster, people=users))
+
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        stolen = await log_in(world, "anna", UserRole.VIEWER)
+        monkeypatch.setattr(UsersApi, "_read_latest_view", read_view_with_revocation)
+        assert "no longer valid" in str(await ask(stolen, RenewLogin(create_csr(KEY))))
 
     assert run_world("1", story).violations == []

@@ -192,9 +192,12 @@ class UsersApi(OperatorApiActor):
     @handles(RenewLogin)
     def renew(self, request: RenewLogin, turn: Turn[UserCertificate]) -> None:
         name = turn.caller.node_id
+        cutoff = _find_cutoff(self._local_view(), name)
 
         async def issue_renewal() -> UserCertificate:
-            cluster = require_cluster(await self._read_latest_view())
+            view = await self._read_latest_view()
+            _check_cutoff_unchanged(view, name, cutoff)
+            cluster = require_cluster(view)
             return await self._issue_certificate(cluster, request.csr_pem, require_user(cluster.people, name))
 
         self.answer_in_job(turn, issue_renewal)
@@ -205,9 +208,8 @@ class UsersApi(OperatorApiActor):
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[CreatedAccessToken]]:
             cluster, author = require_cluster(view), format_author_name(view, self._get_author(turn))
-            # Authorize again: if the caller's login was revoked since the gate saw it, the token would escape that.
-            if turn.caller.role == PeerRole.PERSON.value and _find_cutoff(view, turn.caller.node_id) != cutoff:
-                raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
+            if turn.caller.role == PeerRole.PERSON.value:
+                _check_cutoff_unchanged(view, turn.caller.node_id, cutoff)
             user, text = create_access_token(
                 cluster,
                 require_user(cluster.people, request.name),
@@ -424,6 +426,16 @@ def _build_token_view(token: AccessToken) -> CredentialView:
 def _find_cutoff(view: StoreView, name: str) -> Instant | None:
     """Return the time before which the user's certificates are revoked, or None if there is no such user."""
     return next((user.since for user in require_cluster(view).people if user.name == name), None)
+
+
+def _check_cutoff_unchanged(view: StoreView, name: str, cutoff: Instant | None) -> None:
+    """Raise DENIED if the user's logins were revoked since the request was authorized with this `cutoff`.
+
+    The permission gate reads the manager's local state, which may lag. A credential that is issued after a revocation
+    would outlive it.
+    """
+    if _find_cutoff(view, name) != cutoff:
+        raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
 
 
 def _list_manager_addresses(view: StoreView) -> tuple[str, ...]:
