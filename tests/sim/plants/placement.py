@@ -19,7 +19,7 @@ from swarm.plan.services.context import NodeCondition
 from swarm.testing.executor import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import change_node, update_web_service
+from tests.sim.scenario_helpers import boot_with_web_service, change_node, update_web_service
 
 Patch = tuple[Any, Any, Any]
 
@@ -121,6 +121,13 @@ async def drain_during_job(world: World) -> None:
     await trio.sleep(5.0)
     await change_node(world, "w1", availability=Availability.DRAIN)
     await world.converge(60)
+
+
+async def pause_busy_node(world: World) -> None:
+    """Pause a node that runs tasks, and wait long enough for them to be replaced, which must not happen."""
+    await boot_with_web_service(world, managers=1, workers=2, replicas=3)
+    await change_node(world, "w1", availability=Availability.PAUSE)
+    await trio.sleep(15.0)
 
 
 async def scale_beyond_node_limit(world: World) -> None:

@@ -104,6 +104,7 @@ STORIES = {
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "done-is-run-again": placement.drain_during_job,
+    "paused-counts-as-drained": placement.pause_busy_node,
     "limit-per-node-ignored": placement.scale_beyond_node_limit,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.rebalance_onto_late_node),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.PLANTS), leases.never_twice),
