@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.ca.unlock_key import format_unlock_key, parse_unlock_key
 from swarm.model.states import Role
 from swarm.ports.entropy import SeededEntropy
@@ -53,6 +54,29 @@ def test_locked_manager_neither_serves_nor_votes_until_unlocked() -> None:
         await world.key_keepers.unlock_manager(world.nodes["m2"])
         await world.key_keepers.unlock_manager(world.nodes["m3"])
         await world.converge(60)
+
+    assert_no_violations("locked", story)
+
+
+def test_locked_manager_serves_its_socket_before_it_reports_that_it_is_locked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`swarm up --detach` exits on that report, and a script runs `swarm unlock` next."""
+    on_start = LocalSocketGateway.on_start
+
+    async def start_slowly(gateway: LocalSocketGateway) -> None:
+        await trio.sleep(1)
+        await on_start(gateway)
+
+    async def story(world: World) -> None:
+        await world.boot(1, 0)
+        await set_autolock(world, on=True)
+        await world.converge(30, stays_s=1)
+        reported = trio.Event()
+        world.nodes["m1"].on_locked = lambda node: reported.set()
+        await world.crash("m1")
+        monkeypatch.setattr(LocalSocketGateway, "on_start", start_slowly)
+        world.start("m1")
+        await reported.wait()
+        assert (await world.ask("m1", GetNodeStatus(), to="node")).is_locked
 
     assert_no_violations("locked", story)
 

@@ -107,8 +107,7 @@ async def _run_node_once(
     if state.vault.needs_key:
         from swarm.actors.node.locked import wait_for_unlock
 
-        callbacks.locked()
-        if not await wait_for_unlock(config, ports, resources, stop):
+        if not await wait_for_unlock(config, ports, resources, stop, callbacks.locked):
             return ExitReason.STOPPED
     async with (
         ports.open_net() as net,

@@ -9,6 +9,7 @@ node's HTTP port.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
 import trio
@@ -139,8 +140,13 @@ class LockedHandler(FallbackHandler):
         return Response()
 
 
-async def wait_for_unlock(config: NodeConfig, ports: NodePorts, resources: HostResources, stop: trio.Event) -> bool:
-    """Wait for the unlock key. Return False if the daemon is stopped first."""
+async def wait_for_unlock(
+    config: NodeConfig, ports: NodePorts, resources: HostResources, stop: trio.Event, on_listening: Callable[[], None]
+) -> bool:
+    """Wait for the unlock key. Return False if the daemon is stopped first.
+
+    `on_listening` is called as soon as the local socket accepts the key.
+    """
     state = resources.state
     node = state.require_node()
     about = NodeStatusView(
@@ -172,6 +178,7 @@ async def wait_for_unlock(config: NodeConfig, ports: NodePorts, resources: HostR
         HealthHandlers(locked.read_status).routes(),
     )
     async with serve_fallback(ports, resources, locked), trio.open_nursery() as nursery:
+        on_listening()
         if roots := state.roots():
             nursery.start_soon(send_locked_notices, node, roots, ports)
         file = node if config.http is None else evolve(node, http=config.http)
