@@ -40,6 +40,12 @@ def test_login_replaces_an_invalidated_login_for_the_same_cluster(tmp_path: Path
         assert run_as_anna("svc", "ls").returncode == 0, "the failed logins have left the context alone"
         assert log_in(foreign, "--name", "other").returncode == 0, "the refusal has not used up the token"
 
+        (directory,) = tmp_path.glob("**/other")
+        for file in directory.iterdir():
+            file.write_text("")
+        listed = run_as_anna("context", "ls")
+        assert listed.returncode == 0 and "anna" in listed.stdout and "swarm context rm other" in listed.stderr
+
         replaced = log_in(cluster.run("user", "invite", "anna", "--revoke", node="m"))
         assert replaced.returncode == 0 and "replaces the login of anna" in replaced.stderr
 

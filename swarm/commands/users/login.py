@@ -88,7 +88,12 @@ def _load_replaceable_login(name: str, address: str, token: str) -> user_logins.
 def list_contexts(context: Context) -> None:
     """List the contexts configured on this host."""
     current = get_current_context()
-    logins = [user_logins.load_login(name) for name in user_logins.list_contexts()]
+    logins = []
+    for name in user_logins.list_contexts():
+        try:
+            logins.append(user_logins.load_login(name))
+        except SwarmError as error:
+            output.warn([f"{error.text}; run `swarm context rm {name}`, then log in again"])
     rows = [(LOCAL_CONTEXT + (" *" if current == LOCAL_CONTEXT else ""), "-", "this machine's node")]
     rows += [(entry.name + (" *" if entry.name == current else ""), entry.user, entry.managers[0]) for entry in logins]
     facts = [
