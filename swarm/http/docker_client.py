@@ -7,7 +7,7 @@ and opens one connection per request. It knows the API's conventions for errors 
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any
 
@@ -40,12 +40,14 @@ class DockerClient:
     connect: Callable[[], Awaitable[trio.abc.Stream]]
     """Opens a new connection. An `OSError` becomes `EngineUnavailable`; other exceptions pass through."""
 
-    async def open(self, method: str, target: str, headers: Headers = (), body: bytes = b"") -> Response:
+    async def open(
+        self, method: str, target: str, headers: Headers = (), body: bytes | AsyncIterable[bytes] = b""
+    ) -> Response:
         """Send a request and return the successful response without reading its body. A non-empty request `body` must
-        be JSON.
+        be JSON, unless it is streamed.
         """
         with _translate_connection_errors():
-            headers = (*_JSON_HEADERS, *headers) if body else headers
+            headers = (*_JSON_HEADERS, *headers) if body and isinstance(body, bytes) else headers
             response = await fetch(await self.connect(), method, target, headers, body)
             if response.status >= 300:
                 raise EngineError(parse_error_message(await read_body(response)), response.status)
@@ -60,12 +62,18 @@ class DockerClient:
         raise EngineUnavailable(f"the Docker Engine did not answer within {timeout_s:g} s")
 
     async def stream_progress(
-        self, method: str, target: str, headers: Headers = (), *, idle_timeout_s: float
+        self,
+        method: str,
+        target: str,
+        headers: Headers = (),
+        body: bytes | AsyncIterable[bytes] = b"",
+        *,
+        idle_timeout_s: float,
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Yield the progress messages of a push or a pull, which arrive as one JSON object per line."""
+        """Yield the progress messages of a push, a pull or a load, which arrive as one JSON object per line."""
         with _translate_connection_errors():
             with _fail_if_idle(idle_timeout_s):
-                response = await self.open(method, target, headers)
+                response = await self.open(method, target, headers, body)
             assert not isinstance(response.body, bytes), "expected a streamed response body"
             partial_line = b""
             async with aclosing(response.body) as chunks:

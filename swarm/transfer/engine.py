@@ -6,7 +6,8 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Mapping
+from contextlib import aclosing
 from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -20,7 +21,7 @@ from swarm.model.image import PINNED_IMAGE_HOST
 from swarm.transfer.messages import UnusedImage
 
 ENGINE_CALL_TIMEOUT_S = 30.0
-"""The timeout in seconds of every engine call except a push or a pull."""
+"""The timeout in seconds of every engine call except a push, a pull or a load."""
 PROGRESS_TIMEOUT_S = 600.0
 """Seconds without progress after which a push or a pull fails. The timeout is long because engines report nothing while
 unpacking a layer.
@@ -134,6 +135,16 @@ class LocalEngine:
     def pull(self, repository: str, digest: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
         """Pull an image, and yield the engine's progress messages."""
         return self._stream_progress(f"/images/create?{urlencode({'fromImage': repository, 'tag': digest})}", login)
+
+    async def load(self, archive: AsyncIterable[bytes]) -> None:
+        """Load the images in a tar archive."""
+        headers = (("Content-Type", "application/x-tar"),)
+        progress = self._client.stream_progress(
+            "POST", "/images/load", headers, archive, idle_timeout_s=PROGRESS_TIMEOUT_S
+        )
+        async with aclosing(progress) as messages:
+            async for _ in messages:
+                pass  # a failure arrives as a message, and is raised
 
     # --- volumes ---------------------------------------------------------------------------------------------------
     async def list_volumes(self) -> list[dict[str, Any]]:

@@ -131,12 +131,16 @@ class Blob:
             self.readers -= 1
             self.used_at = trio.current_time()
 
-    async def read_all(self) -> bytes:
-        """Return the whole blob once its digest has been verified. Intended for manifests, which are small."""
+    async def wait_until_complete(self) -> None:
+        """Wait until the blob's digest has been verified. Raises `BlobError`."""
         while not self.is_whole:
             if self.error is not None:
                 raise self.error
             await self._changed.wait()
+
+    async def read_all(self) -> bytes:
+        """Return the whole blob once its digest has been verified. Intended for manifests, which are small."""
+        await self.wait_until_complete()
         return b"".join([part async for part in self.read()])
 
     def _discard_data(self) -> None:

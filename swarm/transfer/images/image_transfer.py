@@ -7,7 +7,7 @@ layers it already has, so only missing layers are transferred, and nothing here 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
@@ -25,6 +25,7 @@ from swarm.runtime.scope import run_shielded
 from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
 from swarm.transfer.images.blob_exchange import BLOB_WAIT_TIMEOUT_S, BlobExchange, BlobSources, ImageRecompressed
 from swarm.transfer.images.catalog import IMMUTABLE_NAME_PATTERN, CatalogEntry, ImageCatalog
+from swarm.transfer.images.oci_archive import stream_oci_archive
 from swarm.transfer.messages import FetchImage, ImageProvenance, UnusedImage
 from swarm.transfer.service import OnProgress, ignore_progress
 
@@ -280,7 +281,28 @@ class ImageTransfer:
         description = await self._engine.inspect_image(f"{self._repository}@{digest}")
         if description is None:
             raise EngineError("the image was removed from the engine during the pull")
+        if description.get("RootFS") == {}:  # the containerd store's description of an image that lacks blobs
+            await self._load_skipped_layers(digest, layers, on_progress)
         return str(description["Id"])
+
+    async def _load_skipped_layers(self, digest: str, layers: Iterable[str], on_progress: OnProgress) -> None:
+        """Give the engine the blobs that it skipped in a pull. `layers` lists the blobs that other nodes can provide.
+
+        The containerd store skips a layer that it has already unpacked, even from a blob with another digest
+        (moby/moby#49784). The image then runs, but cannot be pushed, so this node could not share it. A load stores
+        every blob. Errors are ignored, because they must not keep a task from starting.
+        """
+        on_progress("fetching the base layers")
+        for layer in layers:
+            with suppress(BlobError):
+                if blob := await self.get_blob(layer):
+                    await blob.wait_until_complete()
+        manifests, name = await self._read_manifests(digest), f"{self._repository}@{digest}"
+        if digest in manifests:
+            archive = stream_oci_archive(self._blobs, name, digest, manifests, _map_blob_sizes(manifests))
+            with suppress(EngineError):
+                async with aclosing(archive):
+                    await self._engine.load(archive)
 
     async def _fetch_manifests(self, digest: str, sources: BlobSources) -> dict[str, int]:
         """Fetch a manifest and its children, and record where their blobs can be found. Return the blob sizes by digest."""

@@ -117,7 +117,7 @@ class LoopbackRegistry:
             return _build_error_response(404, "BLOB_UNKNOWN", str(error))
         if blob is None:
             return _build_error_response(404, "BLOB_UNKNOWN", "blob not found")  # normal before a push uploads the blob
-        kind = _detect_media_type(json.loads(await blob.read_all())) if is_manifest else "application/octet-stream"
+        kind = detect_media_type(json.loads(await blob.read_all())) if is_manifest else "application/octet-stream"
         start, status = 0, 200
         if (byte_range := _RANGE_HEADER_PATTERN.fullmatch(request.header("Range"))) and int(
             byte_range["start"]
@@ -193,7 +193,7 @@ async def _stream_empty_body() -> AsyncGenerator[bytes, None]:
     yield b""
 
 
-def _detect_media_type(manifest: dict[str, Any]) -> str:
+def detect_media_type(manifest: dict[str, Any]) -> str:
     """Return the media type of a manifest or an index, inferring it if the optional field is missing."""
     return str(manifest.get("mediaType") or (INDEX_MEDIA_TYPE if "manifests" in manifest else MANIFEST_MEDIA_TYPE))
 
