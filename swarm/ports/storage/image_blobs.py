@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
 
@@ -23,6 +24,7 @@ UPLOAD_IDLE_TIMEOUT_S = 600.0
 """Seconds without data after which an upload is deleted."""
 UNKNOWN_SIZE_OR_DEPTH = -1
 """The placeholder for a blob's size or depth until the sender has reported the real value."""
+_DIGEST_PATTERN = re.compile(r"sha256:[0-9a-f]{64}")
 
 
 class BlobError(Exception):
@@ -225,8 +227,10 @@ class BlobStore:
 
     def new(self, digest: str) -> Blob:
         """Return a blob to write to. If an earlier transfer of this blob failed and its readers are gone, writing
-        resumes where that transfer stopped.
+        resumes where that transfer stopped. Raises `BlobError` if the digest is malformed.
         """
+        if not _DIGEST_PATTERN.fullmatch(digest):  # it may come from another node, and becomes a file name
+            raise BlobError(f"{digest[:80]!r} is not a SHA-256 digest")
         blob = self._blobs.get(digest)
         if blob is None:
             blob = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)

@@ -18,7 +18,7 @@ from trio.testing import MockClock
 
 from swarm.http.server import HttpServer
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.image_blobs import RESERVED_DISK_BYTES, Blob, BlobDiskFull, BlobStore
+from swarm.ports.storage.image_blobs import RESERVED_DISK_BYTES, Blob, BlobDiskFull, BlobError, BlobStore
 from swarm.transfer.images import blob_exchange as peers
 from swarm.transfer.images.blob_exchange import BlobExchange, BlobSources, HoldersUnreachable
 
@@ -192,3 +192,9 @@ async def test_corrupt_layer_is_rejected_and_discarded(tmp_path: Path, autojump_
         blob = await them.get("1:1", layer.digest, ["0:1"])
         assert str(blob.error) == "the received data does not match its digest"
         assert blob.have == 0
+
+
+@pytest.mark.parametrize("digest", ["sha256:../victim", "sha256:{folder}/victim", "sha256:", f"md5:{'0' * 64}"])
+async def test_digest_from_a_peer_cannot_choose_the_path_of_a_blob(tmp_path: Path, digest: str) -> None:
+    with pytest.raises(BlobError, match="is not a SHA-256 digest"):
+        BlobStore(tmp_path / "layers").new(digest.format(folder=tmp_path))
