@@ -65,6 +65,15 @@ class LocalEngine:
         """Return an image's description, or None if the engine does not have it."""
         return await self._inspect_object(f"/images/{quote(image)}/json")
 
+    async def is_image_complete(self, image: str) -> bool:
+        """Return False if the containerd store lacks a blob that is needed to push the image.
+
+        The legacy store, and engines before version 28, list no manifests. Their images count as complete.
+        """
+        description = await self._inspect_object(f"/images/{quote(image)}/json?manifests=1") or {}
+        manifests = description.get("Manifests")
+        return not manifests or any(entry.get("Kind") == "image" and entry.get("Available") for entry in manifests)
+
     async def list_image_names(self, pattern: str) -> dict[str, str]:
         """Map the names of the images that match a pattern, such as `swarm.invalid/*`, to their image IDs."""
         query = urlencode({"filters": json.dumps({"reference": [pattern]})})

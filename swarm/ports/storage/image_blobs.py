@@ -10,7 +10,9 @@ import errno
 import hashlib
 import os
 import re
-from collections.abc import AsyncGenerator, Callable
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import trio
@@ -202,6 +204,7 @@ class BlobStore:
         self.folder = directory
         self._get_free_bytes = get_free_bytes or free_bytes
         self._blobs: dict[str, Blob] = {}
+        self._pins: Counter[str] = Counter()
         self.uploads: dict[str, BlobUpload] = {}
         """The unfinished uploads, by name."""
 
@@ -267,6 +270,15 @@ class BlobStore:
         if self._blobs.pop(digest, None) is not None:
             self._get_blob_path(digest).unlink(missing_ok=True)
 
+    @contextmanager
+    def pin(self, digests: Collection[str]) -> Iterator[None]:
+        """Keep `drop_unused_blobs` from deleting these blobs, including those that arrive later."""
+        self._pins += Counter(digests)
+        try:
+            yield
+        finally:
+            self._pins -= Counter(digests)
+
     def drop_unused_blobs(self, unused_s: float) -> int:
         """Delete abandoned uploads, and complete or failed blobs that have been unused for `unused_s`. Return the size
         of the deleted blobs.
@@ -278,7 +290,7 @@ class BlobStore:
                 upload.drop()
         for digest, blob in [*self._blobs.items()]:
             is_used = blob.readers or not (blob.is_whole or blob.error) or blob.used_at > before
-            if not is_used:
+            if not is_used and digest not in self._pins:
                 freed += blob.have
                 del self._blobs[digest]
                 self._get_blob_path(digest).unlink(missing_ok=True)

@@ -271,38 +271,43 @@ class ImageTransfer:
     async def _pull_image(self, digest: str, layers: Mapping[str, int], on_progress: OnProgress) -> str:
         """Pull an image from the loopback registry, and return its image ID. The image's manifest must already be cached."""
         progress: dict[str, tuple[int, int]] = {}
-        try:
-            async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
-                async for message in messages:
-                    _report_progress(message, progress, on_progress, "fetching")
-        except EngineError:
-            self._raise_download_error(layers)
-            raise
-        description = await self._engine.inspect_image(f"{self._repository}@{digest}")
+        name, manifests = f"{self._repository}@{digest}", await self._read_manifests(digest)
+        with self._blobs.pin([*manifests, *_map_blob_sizes(manifests)]):
+            try:
+                async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
+                    async for message in messages:
+                        _report_progress(message, progress, on_progress, "fetching")
+            except EngineError:
+                self._raise_download_error(layers)
+                raise
+            if digest in manifests and not await self._engine.is_image_complete(name):
+                on_progress("fetching the base layers")
+                await self._load_skipped_layers(digest, manifests, layers)
+        description = await self._engine.inspect_image(name)
         if description is None:
             raise EngineError("the image was removed from the engine during the pull")
-        if description.get("RootFS") == {}:  # the containerd store's description of an image that lacks blobs
-            await self._load_skipped_layers(digest, layers, on_progress)
         return str(description["Id"])
 
-    async def _load_skipped_layers(self, digest: str, layers: Iterable[str], on_progress: OnProgress) -> None:
+    async def _load_skipped_layers(self, digest: str, manifests: Mapping[str, str], layers: Iterable[str]) -> None:
         """Give the engine the blobs that it skipped in a pull. `layers` lists the blobs that other nodes can provide.
 
-        The containerd store skips a layer that it has already unpacked, even from a blob with another digest
-        (moby/moby#49784). The image then runs, but cannot be pushed, so this node could not share it. A load stores
-        every blob. Errors are ignored, because they must not keep a task from starting.
+        The containerd store skips a layer that it has already unpacked, even from a blob with another digest. The
+        image then runs, but cannot be pushed, so this node could not share it. A load stores every blob. Errors are
+        ignored, because they must not keep a task from starting.
         """
-        on_progress("fetching the base layers")
-        for layer in layers:
+
+        async def download(layer: str) -> None:
             with suppress(BlobError):
                 if blob := await self.get_blob(layer):
                     await blob.wait_until_complete()
-        manifests, name = await self._read_manifests(digest), f"{self._repository}@{digest}"
-        if digest in manifests:
-            archive = stream_oci_archive(self._blobs, name, digest, manifests, _map_blob_sizes(manifests))
-            with suppress(EngineError):
-                async with aclosing(archive):
-                    await self._engine.load(archive)
+
+        async with trio.open_nursery() as nursery:
+            for layer in layers:
+                nursery.start_soon(download, layer)
+        name, contents = f"{self._repository}@{digest}", _map_blob_sizes(manifests)
+        with suppress(EngineError):
+            async with aclosing(stream_oci_archive(self._blobs, name, digest, manifests, contents)) as archive:
+                await self._engine.load(archive)
 
     async def _fetch_manifests(self, digest: str, sources: BlobSources) -> dict[str, int]:
         """Fetch a manifest and its children, and record where their blobs can be found. Return the blob sizes by digest."""

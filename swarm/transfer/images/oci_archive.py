@@ -19,7 +19,8 @@ async def stream_oci_archive(
     """Yield an archive that contains one image, called `name`, whose manifest or index has this `digest`.
 
     `manifests` maps the digests of that manifest and its children to their text. `contents` lists the digests of the
-    layers and configurations. Blobs that are not cached are omitted, which the layout permits.
+    layers and configurations. Blobs that are not cached are omitted, which the layout permits. The caller must
+    pin the blobs.
     """
     root = manifests[digest].encode()
     descriptor = {
@@ -36,12 +37,10 @@ async def stream_oci_archive(
     for path, text in documents.items():
         data = text.encode()
         yield _build_header(path, len(data)) + data + _build_padding(len(data))
-    # Each blob is looked up just before it is opened, because the cache may evict it at any checkpoint.
     for blob in map(blobs.find, contents):
         if blob is not None and blob.is_whole:
-            header = _build_header(_format_blob_path(blob.digest), blob.size)
+            yield _build_header(_format_blob_path(blob.digest), blob.size)
             async with aclosing(blob.read()) as chunks:
-                yield header + await anext(chunks, b"")
                 async for chunk in chunks:
                     yield chunk
             yield _build_padding(blob.size)

@@ -122,11 +122,12 @@ class ImageUploads:
             manifest = _find_image_manifest(entry, len(layers))
             if manifest is None:
                 continue
-            if layers == request.layers and request.image_id in (entry.id, manifest["config"]["digest"]):
-                upload.existing = entry
-                return (), entry.digest
+            is_same = layers == request.layers and request.image_id in (entry.id, manifest["config"]["digest"])
             shared = count_common_layers(layers, request.layers)
-            if shared > len(upload.reused):
+            if (is_same or shared > len(upload.reused)) and await self._engine.is_image_complete(entry.immutable_name):
+                if is_same:
+                    upload.existing = entry
+                    return (), entry.digest
                 upload.reused = manifest["layers"][:shared]
         upload.missing = tuple(dict.fromkeys(request.layers[len(upload.reused) :]))
         return upload.missing, ""
@@ -217,7 +218,7 @@ class ImageUploads:
             self._blobs.add(config)
             return await self._images.import_image(self._blobs.add(manifest).digest, tag)
         finally:
-            # Without the uncompressed layers in the cache, the engine compresses them itself when the image is shared.
+            # Without the uncompressed layers in the cache, the engine pushes its own blobs when the image is shared.
             # It can then regenerate the same blobs for other nodes at any time.
             for layer in added:
                 self._blobs.drop(layer)

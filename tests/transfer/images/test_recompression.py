@@ -58,6 +58,9 @@ class Engine(LocalEngine):
         id = self.tags.get(add_default_tag(image), image)
         return {"Id": id} if id in self.images else None
 
+    async def is_image_complete(self, image: str) -> bool:
+        return True
+
     async def list_image_names(self, pattern: str) -> dict[str, str]:
         return {name: id for name, id in self.tags.items() if name.startswith(pattern.rstrip("*"))}
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import io
 import json
 import tarfile
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from swarm.http.docker_client import EngineError
+from swarm.transfer.engine import LocalEngine
 from tests.transfer.images.test_recompression import OCI, Engine, Node, digest_of
 
 CONTENT = b"base layer" * 1000
@@ -34,13 +36,14 @@ class SkippingEngine(Engine):
         self.images[id], self.tags[f"{repository}@{digest}"] = (self.stored[id], CONTENT), id
         yield {"status": "Already exists"}
 
-    async def inspect_image(self, image):
-        description = await super().inspect_image(image)
-        return description and {**description, "RootFS": {"Type": "layers"} if self.is_complete() else {}}
+    async def is_image_complete(self, image):
+        self.blobs.drop_unused_blobs(0)  # as on a nearly full disk
+        return self.is_complete()
 
     async def load(self, archive):
         if not self.can_load:
             raise EngineError("no space left on device")
+        self.blobs.drop_unused_blobs(0)
         with tarfile.open(fileobj=io.BytesIO(b"".join([chunk async for chunk in archive]))) as tar:
             files = {member.name: tar.extractfile(member).read() for member in tar}
         assert json.loads(files.pop("oci-layout")) == {"imageLayoutVersion": "1.0.0"}
@@ -105,3 +108,20 @@ async def test_image_is_fetched_even_if_the_skipped_layer_cannot_be_added(tmp_pa
         assert await node.bring(f"app:latest@{digest}", "builder") == digest
         assert not node.engine.is_complete()
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("manifests", "is_complete"),
+    [
+        (None, True),
+        ([("image", True), ("image", False), ("attestation", False)], True),
+        ([("image", False)], False),
+        ([("image", False), ("attestation", True)], False),
+    ],
+    ids=["legacy store", "one of two platforms", "skipped layer", "only the attestation"],
+)
+async def test_image_is_complete_if_the_engine_has_all_blobs_of_one_platform(manifests, is_complete):
+    engine = LocalEngine("unused")
+    listed = manifests and [{"Kind": kind, "Available": is_available} for kind, is_available in manifests]
+    engine._call_engine = AsyncMock(return_value={"Manifests": listed} if listed else {"Id": "id"})
+    assert await engine.is_image_complete("app") is is_complete
