@@ -21,6 +21,7 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused, apply_docker_context
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, is_locally_built, list_registry_digests
 from swarm.model.specs import Platform
+from swarm.ports.network.engine_net import has_engine
 from swarm.wire.messages.images import ImageOrigin
 
 EXPORT_TIMEOUT_S = 540
@@ -39,6 +40,8 @@ class LocalImage:
     """The digests of the uncompressed layers, lowest first."""
     platform: Platform
     origin: ImageOrigin
+    has_manifest_id: bool = False
+    """Whether `id` is the digest of a manifest or an index, as in the containerd store, rather than of the configuration."""
 
 
 def find_local_image(name: str) -> LocalImage | None:
@@ -55,7 +58,16 @@ def find_local_image(name: str) -> LocalImage | None:
         tuple((description.get("RootFS") or {}).get("Layers") or ()),
         Platform(str(description.get("Architecture") or ""), str(description.get("Os") or "")),
         ImageOrigin(is_locally_built(description), list_registry_digests(description)),
+        "Descriptor" in description,
     )
+
+
+def is_engine_expected() -> bool:
+    """Return whether an engine is installed on this machine, or selected by the environment or a Docker context."""
+    try:
+        return has_engine(apply_docker_context(os.environ))
+    except ExecutorError:
+        return True  # a context is selected, but does not exist
 
 
 def _connect_engine() -> Engine:

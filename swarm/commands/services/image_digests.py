@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from enum import StrEnum
+from functools import cache
 
 from attrs import evolve
 
@@ -180,8 +181,10 @@ def _pin_uploaded_image(
     name = get_container(spec).image
     try:
         image = image_upload.require_local_image(name) if is_local_image else image_archive.find_local_image(name)
-    except ExecutorError:
-        return None  # This machine has no engine.
+    except ExecutorError as error:
+        if image_archive.is_engine_expected():
+            _warn_once(f"this machine's images are not used: {error}")
+        return None
     if image is None or not (is_local_image or _is_local_build(spec, image.origin, unresponsive_registries)):
         return None
     try:
@@ -195,6 +198,11 @@ def _pin_uploaded_image(
         output.note(f"warning: this machine's image {name} is not used: {error.text}")
         return None
     return _pin_digest(spec, digest) if digest else pin_planned_digest(spec)
+
+
+@cache
+def _warn_once(text: str) -> None:
+    output.warn([text])
 
 
 def pin_planned_digest(spec: ServiceSpec) -> ServiceSpec:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import zlib
-from collections.abc import Generator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from functools import cache
 from typing import cast
 
 from attrs import evolve
@@ -50,7 +52,11 @@ def check_upload(context: Context, image: LocalImage) -> str:
     """Check an upload without sending anything. Return the image's digest if the cluster already has the image, and
     otherwise an empty string. Raises `SwarmError`.
     """
-    request = _build_request(image)
+    try:
+        with _open_exporter(image, ProgressDisplay(True)) as export:
+            request = _build_request(image, export)
+    except ExecutorError as error:
+        raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
     with (
         LocalClient(context.socket) as client,
         closing(_open_upload(client, evolve(request, plan_only=True))) as stream,
@@ -60,23 +66,40 @@ def check_upload(context: Context, image: LocalImage) -> str:
 
 def upload_image(context: Context, image: LocalImage) -> str:
     """Upload an image, showing progress, and return its digest in the cluster. Raises `SwarmError`."""
-    request, display = _build_request(image), ProgressDisplay(context.quiet)
+    display = ProgressDisplay(context.quiet)
     try:
-        try:
-            return _run_upload(context, image, request, display)
-        except SwarmError as error:
-            if ENGINE_REFUSED_DETAIL not in error.details:
-                raise
-        display.show(f"{image.name}: the node could not import the image; sending all layers")
-        return _run_upload(context, image, evolve(request, sends_all=True), display)
+        with _open_exporter(image, display) as export:
+            request = _build_request(image, export)
+            try:
+                return _run_upload(context, image, request, export, display)
+            except SwarmError as error:
+                if ENGINE_REFUSED_DETAIL not in error.details:
+                    raise
+            display.show(f"{image.name}: the node could not import the image; sending all layers")
+            return _run_upload(context, image, evolve(request, sends_all=True), export, display)
     except ExecutorError as error:
         raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
     finally:
         display.end()
 
 
-def _build_request(image: LocalImage) -> UploadImage:
-    return UploadImage(add_default_tag(image.name), image.id, image.layers, image.platform)
+@contextmanager
+def _open_exporter(image: LocalImage, display: ProgressDisplay) -> Iterator[Callable[[], ImageArchive]]:
+    """Yield a function that returns the image's archive. The export is slow, so it runs only on the first call."""
+    with ExitStack() as stack:
+
+        @cache
+        def export() -> ImageArchive:
+            display.show(f"{image.name}: exporting")
+            return stack.enter_context(export_image(image))
+
+        yield export
+
+
+def _build_request(image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
+    # Nodes recognize a build by its configuration. The containerd store reveals that only in an export.
+    config_digest = f"sha256:{hashlib.sha256(export().config).hexdigest()}" if image.has_manifest_id else image.id
+    return UploadImage(add_default_tag(image.name), config_digest, image.layers, image.platform)
 
 
 def _open_upload(client: LocalClient, request: UploadImage) -> Generator[UploadTicket, None, None]:
@@ -96,7 +119,13 @@ def _open_upload(client: LocalClient, request: UploadImage) -> Generator[UploadT
         yield ticket
 
 
-def _run_upload(context: Context, image: LocalImage, request: UploadImage, display: ProgressDisplay) -> str:
+def _run_upload(
+    context: Context,
+    image: LocalImage,
+    request: UploadImage,
+    export: Callable[[], ImageArchive],
+    display: ProgressDisplay,
+) -> str:
     # All requests use one connection, because another connection might reach another manager.
     with LocalClient(context.socket) as client, closing(_open_upload(client, request)) as stream:
         ticket = next(stream)
@@ -104,10 +133,7 @@ def _run_upload(context: Context, image: LocalImage, request: UploadImage, displ
             digest = client.ask(CompleteUpload(ticket.upload_id), timeout_s=IMPORT_TIMEOUT_S)
             display.show(f"{image.name}: the cluster already has this build")
             return digest
-        display.show(f"{image.name}: exporting")
-        with export_image(image) as archive:
-            sent_bytes = _send_layers(client, ticket, archive, image.name, display)
-            config = archive.config
+        sent_bytes, config = _send_layers(client, ticket, export(), image.name, display), export().config
         display.show(f"{image.name}: importing")
         digest = client.ask(CompleteUpload(ticket.upload_id, config), timeout_s=IMPORT_TIMEOUT_S)
         display.show(_format_summary(image, ticket.missing, sent_bytes + len(config)))

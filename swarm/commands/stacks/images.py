@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
@@ -174,6 +175,9 @@ def build_images(stack: str, files: Sequence[str], environment: Mapping[str, str
         "build",
     ]
     output.note(f"$ {' '.join(command)}")
+    # A provenance attestation holds the time of the build. With the containerd store, it would give an unchanged image a
+    # new digest, and every deploy on a node would replace the tasks.
+    environment = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **(os.environ if environment is None else environment)}
     done = subprocess.run(command, check=False, env=environment, stdout=STDERR_FD)
     if done.returncode:
         exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")

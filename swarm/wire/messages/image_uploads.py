@@ -42,7 +42,7 @@ class UploadImage(Subscribe[UploadTicket]):
 
     name: str
     image_id: str = ""
-    """The image's ID in the client's engine."""
+    """The digest of the image's configuration, which is its ID in an engine with the legacy image store."""
     layers: tuple[str, ...] = ()
     """The digests of the uncompressed layers, lowest first."""
     platform: Platform = Platform()

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import io
 import json
+import sys
 import tarfile
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,12 +24,14 @@ from swarm.commands.services import image_upload as upload
 from swarm.commands.services.image_archive import ImageArchive, LocalImage
 from swarm.commands.services.image_digests import PLANNED_DIGEST, get_container
 from swarm.commands.services.spec import build_updated_spec
+from swarm.commands.stacks import images as stack_images
 from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker import image_pulls
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
 from swarm.model.specs import ContainerSpec, Platform, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.image_uploads import UploadTicket
 from swarm.wire.messages.images import ImageOrigin
 
 BUILT, REGISTRY, PUSHED = (f"sha256:{digit * 64}" for digit in "abc")
@@ -159,3 +166,47 @@ def test_unusable_archive_is_reported() -> None:
             next(ImageArchive(tar, [BUILT]).read_layer(BUILT))
         with pytest.raises(ExecutorError, match="other layers"):
             ImageArchive(tar, [REGISTRY])
+
+
+def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its ID is the digest of an index, which changes with every build and which no node knows."""
+    exports, requests = [], []
+
+    def export_image(image):
+        exports.append(image)
+        return nullcontext(SimpleNamespace(config=b"config"))
+
+    def open_upload(client, request):
+        requests.append(request.image_id)
+        yield UploadTicket("upload", ())
+
+    monkeypatch.setattr(upload, "export_image", export_image)
+    monkeypatch.setattr(upload, "_open_upload", open_upload)
+    monkeypatch.setattr(upload, "LocalClient", lambda _: nullcontext(SimpleNamespace(ask=lambda *_, **__: BUILT)))
+    image, context = evolve(IMAGE, name="shop-web", has_manifest_id=True), Login("context:test")
+    upload.check_upload(context, image)
+    assert upload.upload_image(context, image) == BUILT
+    assert requests == [f"sha256:{hashlib.sha256(b'config').hexdigest()}"] * 2
+    assert len(exports) == 2, "each operation exports once"
+    upload.check_upload(context, evolve(image, has_manifest_id=False))
+    assert (requests[-1], len(exports)) == (IMAGE.id, 2)
+
+
+@pytest.mark.parametrize("has_engine", [True, False])
+def test_unreachable_engine_is_reported_before_an_earlier_build_is_used(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, has_engine: bool
+) -> None:
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/missing.sock")
+    monkeypatch.setattr(archive, "has_engine", lambda _: has_engine)
+    assert list_digests("services: {web: {build: .}}", ResolveImagePolicy.ALWAYS, build=False) == [PUSHED]
+    assert ("warning: this machine's images are not used" in capsys.readouterr().err) is has_engine
+
+
+@pytest.mark.parametrize("setting", [None, "0"])
+def test_build_omits_the_default_attestations_unless_the_user_decides(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, setting: str | None
+) -> None:
+    script = f"import os; open('{tmp_path}/seen', 'w').write(os.environ['BUILDX_NO_DEFAULT_ATTESTATIONS'])"
+    monkeypatch.setattr(stack_images, "_find_compose_command", lambda: (sys.executable, "-c", script))
+    stack_images.build_images("shop", [], {} if setting is None else {"BUILDX_NO_DEFAULT_ATTESTATIONS": setting})
+    assert (tmp_path / "seen").read_text() == (setting or "1")
