@@ -94,7 +94,7 @@ coverage: $(STAMP)
 	$(BIN)/python -m coverage json -q -o - | $(BIN)/python -m tests.covered
 
 .coverage.decides: COVERING := tests/raft tests/plan tests/ports/volumes/test_procedures.py
-.coverage.carries: COVERING := tests/wire tests/runtime tests/sim/test_seeds.py
+.coverage.carries: COVERING := tests/wire tests/runtime tests/sim/test_seeds.py tests/sim/test_port_forward.py tests/sim/test_audit.py
 .coverage.decides .coverage.carries: $(STAMP)
 	$(BIN)/python -m coverage run --data-file $@ -m pytest -q $(COVERING)
 

@@ -9,12 +9,14 @@ from swarm.ca.identity import PeerRole
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.audit import AuditRecord, sanitize_record
 from swarm.model.ids import Instant
+from swarm.model.one_off import OneOffSpec
 from swarm.model.states import FileKind, Role
 from swarm.wire.codec import get_declaration
 from swarm.wire.messages.control import GetToken, TakeBackup
-from swarm.wire.messages.exec import EngineConnection, FindFile, RunExec
+from swarm.wire.messages.exec import EngineConnection, FindFile, PortConnection, RunExec
 from swarm.wire.messages.locks import GetUnlockKey
 from swarm.wire.messages.secrets import UpdateFile
+from swarm.wire.messages.users import WriteUser
 from swarm.wire.registry import list_declarations
 from swarm.wire.routing.audit_rules import (
     AUDIT_RULES,
@@ -58,6 +60,10 @@ def test_every_write_is_audited() -> None:
         (RunExec("web", ExecSpec(("id",), env=("KEY=hunter2",)), ""), "task.exec", AuditTiming.BEFORE),
         (RunExec("web", FileCopySpec("/a", is_written=True), ""), "task.copy-in", AuditTiming.BEFORE),
         (RunExec("web", EngineConnection(), ""), "task.connect-engine", AuditTiming.BEFORE),
+        (RunExec("web", OneOffSpec(("id",), env=("KEY=hunter2",)), ""), "service.one-off", AuditTiming.BEFORE),
+        (RunExec("web", PortConnection(80), ""), "task.port-forward", AuditTiming.BEFORE),
+        (WriteUser("anna"), "user.create", AuditTiming.TRANSACTION),
+        (WriteUser("anna", is_new=False, revokes=True), "user.update", AuditTiming.TRANSACTION),
         (RunExec("web", FindFile("/a"), ""), "task.stat", AuditTiming.NEVER),
     ],
 )
