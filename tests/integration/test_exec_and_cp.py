@@ -1,9 +1,10 @@
-"""Tests `swarm exec`, `swarm run` and `swarm cp` from one real daemon into the process and container tasks of another."""
+"""Tests `swarm exec`, `run`, `cp` and `port-forward` from one real daemon into the process and container tasks of another."""
 
 from __future__ import annotations
 
 import os
 import pty
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -221,3 +222,20 @@ def test_one_off_process_task(cluster: LocalCluster) -> None:
 @pytest.mark.needs("engine")
 def test_one_off_container_task(cluster: LocalCluster, containers: str) -> None:
     check_one_off_task(cluster, containers)
+
+
+@pytest.mark.needs("engine")
+def test_port_forward_reaches_the_loopback_port_of_a_container_on_another_node(
+    cluster: LocalCluster, containers: str
+) -> None:
+    server = "mkdir /www && echo hello > /www/index.html && busybox httpd -p 127.0.0.1:8000 -h /www"
+    assert run(cluster, "exec", containers, "sh", "-c", f"{server} >/dev/null 2>&1")[0] == 0
+    with subprocess.Popen(command(cluster, "port-forward", containers, ":8000"), stdout=subprocess.PIPE) as forward:
+        try:
+            host, port = forward.stdout.readline().decode().split()[1].split(":")
+            with socket.create_connection((host, int(port)), timeout=60) as connection:
+                connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+                with connection.makefile("rb") as response:
+                    assert response.read().endswith(b"\r\n\r\nhello\n")
+        finally:
+            forward.terminate()
