@@ -117,7 +117,7 @@ STORIES = {
         (it.__name__.replace("_", "-") for it in workloads.SCHEDULE_PLANTS), workloads.run_cron_job_under_faults
     ),
     "snapshot-leaves-the-deleted": state.remove_service_while_manager_down,
-    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry"), kill_leader_after_commit),
+    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry", "votes-for-old-logs"), kill_leader_after_commit),
 }
 """Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
 VOLUME_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in (volume_plants.PLANTS | copies.PLANTS).items()}
