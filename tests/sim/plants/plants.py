@@ -48,6 +48,8 @@ from tests.sim.runner import VOLUMES, Setting
 from tests.sim.storm.volume_storm import draw_theme
 
 Patch = tuple[Any, Any, Any]
+BATCH_SIZE = 6
+"""The number of plants that share a process. Starting a process takes longer than finding most plants."""
 SEEDS_MAX = 200
 """The maximum number of seeds to try per plant.
 
@@ -189,18 +191,21 @@ def _find(name: str, setting: Setting, seeds: Sequence[str]) -> bool:
 
 
 async def _find_in_parallel(names: Sequence[str], jobs: int) -> int:
-    """Run each plant in its own process, with otherwise the same command line. Return the number of plants not found."""
+    """Run batches of plants in processes, with otherwise the same command line. Return the number of plants not found."""
     room, missed = trio.CapacityLimiter(jobs), 0
 
-    async def find(name: str) -> None:
+    async def find(batch: Sequence[str]) -> None:
         nonlocal missed
-        command = [sys.executable, "-m", "tests.sim", *sys.argv[1:], "--plant", name]
+        command = [sys.executable, "-m", "tests.sim", *sys.argv[1:], "--jobs", "1", "--plant", ",".join(batch)]
         async with room:
             done = await trio.run_process(command, capture_stdout=True, check=False)
-        missed += done.returncode != 0
-        print(done.stdout.decode().partition("\n")[0], flush=True)
+        # A process that crashes reports nothing about its remaining plants, so they count as not found.
+        lines = [line for line in done.stdout.decode().splitlines() if line.partition(" ")[0] in batch]
+        missed += len(batch) - sum(line.split()[1] == "found" for line in lines)
+        print(*lines, sep="\n", flush=True)
 
+    size = min(BATCH_SIZE, max(1, len(names) // jobs))
     async with trio.open_nursery() as nursery:
-        for name in names:
-            nursery.start_soon(find, name)
+        for start in range(0, len(names), size):
+            nursery.start_soon(find, names[start : start + size])
     return missed
