@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import trio
 from attrs import evolve
 
-from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.volumes import node_volumes
 from swarm.plan.nodes.leases import LeaseTracker
 from swarm.plan.requests import volumes as volume_requests
@@ -64,15 +62,6 @@ def silence_counts_as_off() -> list[Patch]:
 def copy_starts_before_the_lease_ends() -> list[Patch]:
     """The leader ignores that a partitioned node keeps running its tasks until its lease expires."""
     return [(LeaseTracker, "get_remaining_s", lambda self, node_id, now: 0.0)]
-
-
-def only_the_guard_kills() -> list[Patch]:
-    """The daemon does not kill a task whose lease has expired and whose guard is dead."""
-
-    async def enforce(self: Any, id: str) -> None:
-        await trio.lowlevel.checkpoint()
-
-    return [(LeaseKeeper, "_enforce_lease", enforce)]
 
 
 def at_most_one_misses_running_tasks() -> list[Patch]:
@@ -133,16 +122,15 @@ def early_target_reports_an_error() -> list[Patch]:
 PLANTS: dict[Callable[[], list[Patch]], str] = {
     replica_is_not_flushed: "5",
     deleted_replica_still_counts: "536",
-    failover_has_no_age_limit: "448",
+    failover_has_no_age_limit: "954",
     silence_counts_as_off: "49",
     copy_starts_before_the_lease_ends: "110",
-    only_the_guard_kills: "163",
     at_most_one_misses_running_tasks: "156",
-    replaced_data_is_deleted: "5",
+    replaced_data_is_deleted: "14",
     drill_misses_a_failover: "19",
     rollback_removes_at_most_one: "38",
-    replica_outlives_its_rule: "4",
-    stop_leaves_a_container_paused: "9",
+    replica_outlives_its_rule: "14",
+    stop_leaves_a_container_paused: "49",
     long_pause_is_retried: "22",
     early_target_reports_an_error: "2",
 }

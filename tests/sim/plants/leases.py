@@ -14,9 +14,11 @@ from swarm.plan.nodes.leases import LeaseTracker
 from swarm.plan.services import moves
 from swarm.testing.executor import TaskScript
 from swarm.testing.faults import heal, pick_victim
+from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from tests.sim.scenario_helpers import change_node, make_web_spec, update_web_service
+from tests.sim.storm.features.volumes import kill_guards
 
 Patch = tuple[Any, Any, Any]
 CASES: Final = 12
@@ -50,6 +52,15 @@ def starts_without_a_lease() -> list[Patch]:
     return [(LeasedController, "start", start), (LeaseKeeper, "_enforce_lease", enforce)]
 
 
+def only_the_guard_kills() -> list[Patch]:
+    """The daemon does not kill a task whose lease has expired and whose guard is dead."""
+
+    async def enforce(self: Any, id: str) -> None:
+        await trio.lowlevel.checkpoint()
+
+    return [(LeaseKeeper, "_enforce_lease", enforce)]
+
+
 def drain_starts_first() -> list[Patch]:
     """A drained node keeps its task running until the replacement is running."""
     original = moves.move_task
@@ -62,6 +73,7 @@ def drain_starts_first() -> list[Patch]:
 
 PLANTS = (successor_does_not_wait, new_leader_trusts_silence, drain_starts_first)
 WHILE_CUT_OFF = (starts_without_a_lease,)
+WITHOUT_GUARD = (only_the_guard_kills,)
 
 
 async def never_twice(world: World, cases: int = CASES) -> None:
@@ -112,6 +124,22 @@ async def partition_during_prepare(world: World) -> None:
     while not (holders := [node for node in world.nodes.values() if node.machine.tasks.tasks]):
         await trio.sleep(0.1)
     (node,) = holders
+    await _partition_until_replaced(world, node)
+
+
+async def partition_without_guard(world: World) -> None:
+    """Kill the guard of a running task and partition its node, so that only the daemon can kill the task in time."""
+    await world.boot(managers=3, workers=2)
+    await world.ask("m1", CreateService(evolve(make_web_spec(1), at_most_one=True, replace_after_s=0)))
+    await world.converge(60, stays_s=1)
+    (node,) = [node for node in world.nodes.values() if node.machine.tasks.list_running()]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(kill_guards, node)  # runs until it is canceled
+        await _partition_until_replaced(world, node)
+        nursery.cancel_scope.cancel()
+
+
+async def _partition_until_replaced(world: World, node: SimNode) -> None:
     ways = [way for other in world.nodes if other != node.name for way in ((node.name, other), (other, node.name))]
     for way in ways:
         world.network.block(*way)

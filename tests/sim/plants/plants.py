@@ -66,7 +66,8 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
     for function in (
         *raft.PLANTS, *tasks.PLANTS, admits_anybody, believes_whoever_forwards, *files.PLANTS, *late.PLANTS,
         *placement.PLANTS, *state.PLANTS, *field.PLANTS, *log_loss.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
-        *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *rebalancing.PLANTS, *images.PLANTS,
+        *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *leases.WITHOUT_GUARD,
+        *rebalancing.PLANTS, *images.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS,
     )
@@ -92,6 +93,7 @@ STORIES = {
         (it.__name__.replace("_", "-") for it in roots.WHILE_ONE_IS_AWAY),
         roots.rotate_root_with_absent_worker,
     ),
+    "only-the-guard-kills": leases.partition_without_guard,
     "votes-twice": elections,
     **dict.fromkeys(
         (

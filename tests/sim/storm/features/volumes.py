@@ -431,7 +431,7 @@ class Volumes(Feature):
             return
         with _isolate_node(world, node.name), trio.move_on_after(self.draw.uniform(20.0, 45.0)):
             if self.draw.one_in(2):
-                await _kill_guards(node)
+                await kill_guards(node)
             await trio.sleep_forever()
 
     async def lose_node_with_old_replicas(self, world: World) -> None:
@@ -578,7 +578,7 @@ def _isolate_node(world: World, name: str) -> Iterator[None]:
             world.network.unblock(*way)
 
 
-async def _kill_guards(node: SimNode) -> None:
+async def kill_guards(node: SimNode) -> None:
     """Leave it to the daemon to kill the tasks whose leases expire. Losing the daemon as well is beyond the guarantee."""
     watch, tasks = node.watch, node.machine.tasks.tasks.values()
     leases = [(task, task.leased_until) for task in tasks if task.is_running and task.leased_until < inf]
