@@ -128,6 +128,8 @@ class Blob:
                     await self._changed.wait()
                     continue
                 data = os.pread(descriptor, min(READ_CHUNK_BYTES, self.have - start), start)
+                if not data:
+                    raise BlobError("the blob was deleted from the cache")
                 start += len(data)
                 yield data
         finally:

@@ -280,9 +280,12 @@ class ImageTransfer:
             except EngineError:
                 self._raise_download_error(layers)
                 raise
-            if digest in manifests and not await self._engine.is_image_complete(name):
-                on_progress("fetching the base layers")
-                await self._load_skipped_layers(digest, manifests, layers)
+            with suppress(
+                EngineError, BlobError
+            ):  # an incomplete image runs, so this must not keep a task from starting
+                if digest in manifests and not await self._engine.is_image_complete(name):
+                    on_progress("fetching the base layers")
+                    await self._load_skipped_layers(digest, manifests, layers)
         description = await self._engine.inspect_image(name)
         if description is None:
             raise EngineError("the image was removed from the engine during the pull")
@@ -292,8 +295,8 @@ class ImageTransfer:
         """Give the engine the blobs that it skipped in a pull. `layers` lists the blobs that other nodes can provide.
 
         The containerd store skips a layer that it has already unpacked, even from a blob with another digest. The
-        image then runs, but cannot be pushed, so this node could not share it. A load stores every blob. Errors are
-        ignored, because they must not keep a task from starting.
+        image then runs, but cannot be pushed, so this node could not share it. A load stores every blob. Raises
+        `EngineError` or `BlobError`.
         """
 
         async def download(layer: str) -> None:
@@ -305,9 +308,8 @@ class ImageTransfer:
             for layer in layers:
                 nursery.start_soon(download, layer)
         name, contents = f"{self._repository}@{digest}", _map_blob_sizes(manifests)
-        with suppress(EngineError):
-            async with aclosing(stream_oci_archive(self._blobs, name, digest, manifests, contents)) as archive:
-                await self._engine.load(archive)
+        async with aclosing(stream_oci_archive(self._blobs, name, digest, manifests, contents)) as archive:
+            await self._engine.load(archive)
 
     async def _fetch_manifests(self, digest: str, sources: BlobSources) -> dict[str, int]:
         """Fetch a manifest and its children, and record where their blobs can be found. Return the blob sizes by digest."""

@@ -198,3 +198,11 @@ async def test_corrupt_layer_is_rejected_and_discarded(tmp_path: Path, autojump_
 async def test_digest_from_a_peer_cannot_choose_the_path_of_a_blob(tmp_path: Path, digest: str) -> None:
     with pytest.raises(BlobError, match="is not a SHA-256 digest"):
         BlobStore(tmp_path / "layers").new(digest.format(folder=tmp_path))
+
+
+async def test_reading_a_deleted_blob_fails(tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path)
+    blob = blobs.add(b"layer")
+    blobs.drop(blob.digest)
+    with pytest.raises(BlobError, match="deleted"):
+        await anext(blob.read())
