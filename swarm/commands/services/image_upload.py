@@ -52,54 +52,62 @@ def check_upload(context: Context, image: LocalImage) -> str:
     """Check an upload without sending anything. Return the image's digest if the cluster already has the image, and
     otherwise an empty string. Raises `SwarmError`.
     """
-    try:
-        with _open_exporter(image, ProgressDisplay(True)) as export:
-            request = _build_request(image, export)
-    except ExecutorError as error:
-        raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
-    with (
-        LocalClient(context.socket) as client,
-        closing(_open_upload(client, evolve(request, plan_only=True))) as stream,
-    ):
-        return next(stream).digest
+    with _open_exporter(image, ProgressDisplay(context.quiet)) as export:
+        return _send_dry_run(context, _build_request(context, image, export))
 
 
 def upload_image(context: Context, image: LocalImage) -> str:
     """Upload an image, showing progress, and return its digest in the cluster. Raises `SwarmError`."""
     display = ProgressDisplay(context.quiet)
+    with _open_exporter(image, display) as export:
+        request = _build_request(context, image, export)
+        try:
+            return _run_upload(context, image, request, export, display)
+        except SwarmError as error:
+            if ENGINE_REFUSED_DETAIL not in error.details:
+                raise
+        display.show(f"{image.name}: the node could not import the image; sending all layers")
+        return _run_upload(context, image, evolve(request, sends_all=True), export, display)
+
+
+@contextmanager
+def _open_exporter(image: LocalImage, display: ProgressDisplay) -> Iterator[Callable[[], ImageArchive]]:
+    """Yield a function that returns the image's archive. The export is slow, so it runs only on the first call.
+
+    On exit, end the display and turn an `ExecutorError` into a `SwarmError`.
+    """
+
+    @cache
+    def export() -> ImageArchive:
+        display.show(f"{image.name}: exporting")
+        return stack.enter_context(export_image(image))
+
     try:
-        with _open_exporter(image, display) as export:
-            request = _build_request(image, export)
-            try:
-                return _run_upload(context, image, request, export, display)
-            except SwarmError as error:
-                if ENGINE_REFUSED_DETAIL not in error.details:
-                    raise
-            display.show(f"{image.name}: the node could not import the image; sending all layers")
-            return _run_upload(context, image, evolve(request, sends_all=True), export, display)
+        with ExitStack() as stack:
+            yield export
     except ExecutorError as error:
         raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
     finally:
         display.end()
 
 
-@contextmanager
-def _open_exporter(image: LocalImage, display: ProgressDisplay) -> Iterator[Callable[[], ImageArchive]]:
-    """Yield a function that returns the image's archive. The export is slow, so it runs only on the first call."""
-    with ExitStack() as stack:
-
-        @cache
-        def export() -> ImageArchive:
-            display.show(f"{image.name}: exporting")
-            return stack.enter_context(export_image(image))
-
-        yield export
+def _build_request(context: Context, image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
+    request = UploadImage(add_default_tag(image.name), image.id, image.layers, image.platform)
+    if not image.has_manifest_id:
+        return request
+    # Nodes recognize a build by its configuration, which the containerd store reveals only in an export. The dry run
+    # raises any refusal before that slow step.
+    _send_dry_run(context, request)
+    return evolve(request, image_id=f"sha256:{hashlib.sha256(export().config).hexdigest()}")
 
 
-def _build_request(image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
-    # Nodes recognize a build by its configuration. The containerd store reveals that only in an export.
-    config_digest = f"sha256:{hashlib.sha256(export().config).hexdigest()}" if image.has_manifest_id else image.id
-    return UploadImage(add_default_tag(image.name), config_digest, image.layers, image.platform)
+def _send_dry_run(context: Context, request: UploadImage) -> str:
+    """Return the image's digest if the cluster already has the image, and otherwise an empty string."""
+    with (
+        LocalClient(context.socket) as client,
+        closing(_open_upload(client, evolve(request, plan_only=True))) as stream,
+    ):
+        return next(stream).digest
 
 
 def _open_upload(client: LocalClient, request: UploadImage) -> Generator[UploadTicket, None, None]:

@@ -177,6 +177,8 @@ def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkey
         return nullcontext(SimpleNamespace(config=b"config"))
 
     def open_upload(client, request):
+        if request.name == "foreign:latest":
+            raise SwarmError(ErrorCode.DENIED, "the name belongs to none of their stacks")
         requests.append(request.image_id)
         yield UploadTicket("upload", ())
 
@@ -186,10 +188,13 @@ def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkey
     image, context = evolve(IMAGE, name="shop-web", has_manifest_id=True), Login("context:test")
     upload.check_upload(context, image)
     assert upload.upload_image(context, image) == BUILT
-    assert requests == [f"sha256:{hashlib.sha256(b'config').hexdigest()}"] * 2
+    assert requests == [IMAGE.id, f"sha256:{hashlib.sha256(b'config').hexdigest()}"] * 2
     assert len(exports) == 2, "each operation exports once"
     upload.check_upload(context, evolve(image, has_manifest_id=False))
     assert (requests[-1], len(exports)) == (IMAGE.id, 2)
+    with pytest.raises(SwarmError, match="none of their stacks"):
+        upload.upload_image(context, evolve(image, name="foreign"))
+    assert len(exports) == 2, "a refused image is not exported"
 
 
 @pytest.mark.parametrize("has_engine", [True, False])
