@@ -202,8 +202,9 @@ async def _find_in_parallel(names: Sequence[str], jobs: int) -> int:
         async with room:
             done = await trio.run_process(command, capture_stdout=True, check=False)
         # A process that crashes reports nothing about its remaining plants, so they count as not found.
-        lines = [line for line in done.stdout.decode().splitlines() if line.partition(" ")[0] in batch]
-        missed += len(batch) - sum(line.split()[1] == "found" for line in lines)
+        reported = {line.partition(" ")[0]: line for line in done.stdout.decode().splitlines()}
+        lines = [reported.get(name, f"{name:30} NOT RUN: exit code {done.returncode}") for name in batch]
+        missed += sum(line.split()[1] != "found" for line in lines)
         print(*lines, sep="\n", flush=True)
 
     size = min(BATCH_SIZE, max(1, len(names) // jobs))
