@@ -112,11 +112,16 @@ def test_dns_records_follow_the_tasks_and_survive_manager_loss(spread: MultiHost
     spread.wait_for("w", 2)
 
 
-def test_virtual_ip_drops_no_request_while_tasks_are_replaced(spread: MultiHostCluster) -> None:
+def test_virtual_ip_drops_no_request_while_tasks_are_replaced(
+    spread: MultiHostCluster, request: pytest.FixtureRequest
+) -> None:
     """The client resolves the name only once and opens a new connection for each request."""
     quick = ("--update-delay", "1s", "--update-monitor", "300ms", "--stop-grace-period", "2s", "--restart-delay", "0s")
     common = ("--network", "backend", "--no-resolve-image", "--image", IMAGE)
-    spread.run("svc", "create", "--name", "web", "--replicas", "3", *quick, *common, "--", "sh", "-c", SERVER)
+    # Without a health check, a new task may get a connection before it listens.
+    check = ("--health-cmd", "wget -qO- http://127.0.0.1/cgi-bin/who", "--health-interval", "1s")
+    spread.run("svc", "create", "--name", "web", "--replicas", "3", *quick, *check, *common, "--", "sh", "-c", SERVER)
+    request.addfinalizer(lambda: spread.run("svc", "rm", "web"))
     (shown,) = json.loads(spread.run("svc", "inspect", "web", "--format", "json"))
     address = shown["addresses"][0]["address"]
     for name in ("m", "w"):
@@ -133,7 +138,6 @@ def test_virtual_ip_drops_no_request_while_tasks_are_replaced(spread: MultiHostC
         for name, answers in zip(("m", "w"), asking, strict=True):
             said = answers.result().split()
             assert len(said) > 100 and "failed" not in said, f"{said.count('failed')} of {len(said)} failed on {name}"
-    spread.run("svc", "rm", "web")
 
 
 def test_standalone_container_can_join_attachable_network_on_any_node(spread: MultiHostCluster) -> None:
