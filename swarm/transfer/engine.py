@@ -23,8 +23,8 @@ from swarm.transfer.messages import UnusedImage
 ENGINE_CALL_TIMEOUT_S = 30.0
 """The timeout in seconds of every engine call except a push, a pull or a load."""
 PROGRESS_TIMEOUT_S = 600.0
-"""Seconds without progress after which a push or a pull fails. The timeout is long because engines report nothing while
-unpacking a layer.
+"""Seconds without progress after which a push, a pull or a load fails. The timeout is long because engines report
+nothing while unpacking a layer.
 """
 LABEL_SERVICE_ID = "swarm.service.id"
 """The container label that holds the service ID. It is duplicated from `executors.docker.config`, whose imports would

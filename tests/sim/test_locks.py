@@ -59,7 +59,7 @@ def test_locked_manager_neither_serves_nor_votes_until_unlocked() -> None:
 
 
 def test_locked_manager_serves_its_socket_before_it_reports_that_it_is_locked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`swarm up --detach` exits on that report, and a script runs `swarm unlock` next."""
+    """`swarm up --detach` exits when the daemon reports that it is locked, and a script may run `swarm unlock` at once."""
     on_start = LocalSocketGateway.on_start
 
     async def start_slowly(gateway: LocalSocketGateway) -> None:

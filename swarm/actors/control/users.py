@@ -429,10 +429,10 @@ def _find_cutoff(view: StoreView, name: str) -> Instant | None:
 
 
 def _check_cutoff_unchanged(view: StoreView, name: str, cutoff: Instant | None) -> None:
-    """Raise DENIED if the user's logins were revoked since the request was authorized with this `cutoff`.
+    """Raise DENIED if the user's logins were revoked after the request was authorized.
 
-    The permission gate reads the manager's local state, which may lag. A credential that is issued after a revocation
-    would outlive it.
+    `cutoff` is the user's revocation time (`User.since`) as this manager knew it when the request arrived. A manager's
+    state may lag, and a credential that it issued after a revocation would remain valid.
     """
     if _find_cutoff(view, name) != cutoff:
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)

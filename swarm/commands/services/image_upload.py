@@ -102,7 +102,10 @@ def _build_request(context: Context, image: LocalImage, export: Callable[[], Ima
 
 
 def _send_dry_run(context: Context, request: UploadImage) -> str:
-    """Return the image's digest if the cluster already has the image, and otherwise an empty string."""
+    """Ask whether the cluster would accept an upload, without sending any layer. Raises `SwarmError` if it would not.
+
+    Return the image's digest if the cluster already has the image, and otherwise an empty string.
+    """
     with (
         LocalClient(context.socket) as client,
         closing(_open_upload(client, evolve(request, plan_only=True))) as stream,

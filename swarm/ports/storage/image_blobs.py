@@ -274,7 +274,7 @@ class BlobStore:
 
     @contextmanager
     def pin(self, digests: Collection[str]) -> Iterator[None]:
-        """Keep `drop_unused_blobs` from deleting these blobs, including those that arrive later."""
+        """Protect the blobs with these digests from cache eviction until the context exits. They need not be cached yet."""
         self._pins += Counter(digests)
         try:
             yield

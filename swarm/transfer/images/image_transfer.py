@@ -280,9 +280,8 @@ class ImageTransfer:
             except EngineError:
                 self._raise_download_error(layers)
                 raise
-            with suppress(
-                EngineError, BlobError
-            ):  # an incomplete image runs, so this must not keep a task from starting
+            # An image that lacks blobs still runs, so a failure to add them must not keep a task from starting.
+            with suppress(EngineError, BlobError):
                 if digest in manifests and not await self._engine.is_image_complete(name):
                     on_progress("fetching the base layers")
                     await self._load_skipped_layers(digest, manifests, layers)

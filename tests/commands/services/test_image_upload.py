@@ -169,7 +169,7 @@ def test_unusable_archive_is_reported() -> None:
 
 
 def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its ID is the digest of an index, which changes with every build and which no node knows."""
+    """In that store, an image's ID is the digest of an index, which changes with every build and which no node knows."""
     exports, requests = [], []
 
     def export_image(image):
