@@ -53,14 +53,14 @@ def check_upload(context: Context, image: LocalImage) -> str:
     otherwise an empty string. Raises `SwarmError`.
     """
     with _open_exporter(image, ProgressDisplay(context.quiet)) as export:
-        return _send_dry_run(context, _build_request(context, image, export))
+        return _send_dry_run(context, _prepare_request(context, image, export))
 
 
 def upload_image(context: Context, image: LocalImage) -> str:
     """Upload an image, showing progress, and return its digest in the cluster. Raises `SwarmError`."""
     display = ProgressDisplay(context.quiet)
     with _open_exporter(image, display) as export:
-        request = _build_request(context, image, export)
+        request = _prepare_request(context, image, export)
         try:
             return _run_upload(context, image, request, export, display)
         except SwarmError as error:
@@ -91,7 +91,7 @@ def _open_exporter(image: LocalImage, display: ProgressDisplay) -> Iterator[Call
         display.end()
 
 
-def _build_request(context: Context, image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
+def _prepare_request(context: Context, image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
     request = UploadImage(add_default_tag(image.name), image.id, image.layers, image.platform)
     if not image.has_manifest_id:
         return request
