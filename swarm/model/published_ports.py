@@ -21,6 +21,19 @@ def list_ingress_ports(spec: ServiceSpec) -> tuple[Port, ...]:
     return tuple([port for port in spec.ports if port.mode is PublishMode.INGRESS]) if spec.ports else ()
 
 
+def list_hidden_ports(spec: ServiceSpec) -> tuple[Port, ...]:
+    """Return the routing mesh ports through which the proxies reach the service's tasks, sorted by number."""
+    if not spec.routes:
+        return ()
+    targets = {route.hidden_port: route.port for route in spec.routes if route.hidden_port}
+    return tuple([Port(target, number, mode=PublishMode.INGRESS) for number, target in sorted(targets.items())])
+
+
+def list_mesh_ports(spec: ServiceSpec) -> tuple[Port, ...]:
+    """Return all of the service's ports on the routing mesh: the published ones, followed by the hidden ones."""
+    return list_ingress_ports(spec) + list_hidden_ports(spec)
+
+
 def listens_on_node(spec: ServiceSpec) -> bool:
     """Return True if the tasks listen on their node's own addresses. Containers usually have separate addresses."""
     runtime = spec.task.runtime

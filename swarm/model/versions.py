@@ -133,7 +133,11 @@ IMAGE_UPLOADS_VERSION = 9
 """The version that added image uploads over a login, and the platforms and additional names of a node's images."""
 PORT_FORWARD_VERSION = 9
 """The version that added port forwarding. The task's node and each manager on the route need to support it."""
-VERSION = RELEASES_VERSION
+ROUTES_VERSION = 10
+"""The version that added routes, hidden ports, and the certificates of routed hosts. Older managers do not know these
+objects, and older nodes run no proxy.
+"""
+VERSION = ROUTES_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
 """

@@ -56,6 +56,9 @@ _TUNNEL_OCTETS = (0, 255)
 PUBLISHED_FIRST, PUBLISHED_LAST = 30_000, 32_767
 """The range for automatically assigned published ports. It is below Linux's ephemeral port range."""
 
+HIDDEN_FIRST, HIDDEN_LAST = 61_000, 65_095
+"""The range for the hidden ports of routes. It is above Linux's ephemeral port range."""
+
 MESH_PLUGIN = ("Network", "mesh")
 """The plugin entry that a node reports if it accepts connections on the published ports of all services."""
 TUNNEL_PLUGIN = ("Network", "wireguard")

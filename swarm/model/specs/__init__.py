@@ -24,6 +24,7 @@ from swarm.model.specs.nodes import (
     StandaloneContainer,
     TunnelKey,
 )
+from swarm.model.specs.routes import IngressSettings, Route, RouteProtocol
 from swarm.model.specs.runtimes import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -101,6 +102,7 @@ __all__ = [
     "GlobalJob",
     "HealthCheck",
     "HostedImage",
+    "IngressSettings",
     "Isolation",
     "Labels",
     "LogDriver",
@@ -120,6 +122,8 @@ __all__ = [
     "ResourceRequirements",
     "Resources",
     "RestartPolicy",
+    "Route",
+    "RouteProtocol",
     "RuntimeSpec",
     "ScaleMetric",
     "ServiceMode",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.specs.csi_volumes import CsiPluginDescription
+from swarm.model.specs.routes import IngressSettings
 from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
@@ -155,6 +156,8 @@ class NodeDescription:
     """
     low_disks: tuple[DiskSpace, ...] = ()
     """The disks that are nearly full, each as measured when it crossed the threshold (see `plan/alerts/disks.py`)."""
+    proxy_error: str = ""
+    """The reason why the node serves no routes although it is an ingress node, such as `port 80 is in use`."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------
@@ -213,6 +216,7 @@ class ClusterSettings:
     """
     rebalances: bool = False
     """Whether tasks are automatically rebalanced onto nodes that became available later."""
+    ingress: IngressSettings = IngressSettings()
 
 
 NEW_CLUSTER_SETTINGS = ClusterSettings(heartbeat_period_s=NEW_CLUSTER_HEARTBEAT_S)

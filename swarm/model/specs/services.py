@@ -10,6 +10,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.cron import CronSchedule
+from swarm.model.specs.routes import Route
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
 from swarm.model.specs.start_order import Dependency
 from swarm.model.states import (
@@ -305,6 +306,8 @@ class ServiceSpec:
     """
     time_limit_s: float | None = None
     """The maximum duration of a job's run in seconds, including waits and retries, or None for no limit."""
+    routes: tuple[Route, ...] = ()
+    """The hosts and paths under which the ingress nodes serve the service."""
 
     def format_task_suffix(self, slot: int, node: str) -> str:
         """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a

@@ -1,0 +1,67 @@
+"""Defines routes, which give a service a host name on every ingress node, and the cluster's ingress settings."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import frozen
+
+from swarm.model.ids import FileNumber
+
+LETS_ENCRYPT_URL = "https://acme-v02.api.letsencrypt.org/directory"
+
+
+class RouteProtocol(StrEnum):
+    """The protocol between the proxy and a task."""
+
+    HTTP = "http"
+    H2C = "h2c"
+    """HTTP/2 without TLS, which gRPC servers speak."""
+
+
+@frozen(weakref_slot=False)
+class Route:
+    """A rule that sends the requests for a host and path to a port of the service's tasks, or to another host."""
+
+    host: str
+    """A lowercase ASCII host name without a trailing dot. A leading `*.` stands for exactly one label."""
+    port: int = 0
+    """The port on which the tasks listen, or 0 for a redirect."""
+    path: str = ""
+    """A path prefix such as `/api`, without a trailing slash, or empty for all paths. It matches whole segments."""
+    protocol: RouteProtocol = RouteProtocol.HTTP
+    share: int = 0
+    """The percentage of another service's route that this service receives, or 0 if the route is not a canary."""
+    auth: str = ""
+    """The name of a secret with `user:password` lines, which protects the whole host."""
+    auth_number: FileNumber = FileNumber(0)
+    """The version of the `auth` secret. The leader replaces 0 with the latest version."""
+    allow: tuple[str, ...] = ()
+    """The client address ranges, in CIDR notation, that may reach the host. If empty, all clients may."""
+    redirect: str = ""
+    """The host to which requests are redirected, with their path and query."""
+    has_tls: bool = True
+    """Whether the host is served over HTTPS. If so, plain HTTP requests are redirected."""
+    hidden_port: int = 0
+    """The routing mesh port through which the proxies reach `port`, or 0 for a redirect.
+
+    The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
+    """
+
+
+@frozen(weakref_slot=False)
+class IngressSettings:
+    """The cluster-wide settings of the proxies and of automatic certificates."""
+
+    acme_url: str = LETS_ENCRYPT_URL
+    """The URL of the ACME directory of the CA that issues certificates."""
+    acme_root: str = ""
+    """The PEM certificates with which to verify the ACME server, or empty for the host's trust store."""
+    trusted_proxies: tuple[str, ...] = ()
+    """The address ranges, in CIDR notation, whose forwarding headers are believed."""
+    constraints: tuple[str, ...] = ()
+    """The placement constraints that select the ingress nodes. If empty, every node is one."""
+    http_port: int = 80
+    https_port: int = 443
+    has_access_log: bool = False
+    """Whether the proxies log every request, and not only the failed ones."""

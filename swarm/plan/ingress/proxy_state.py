@@ -1,0 +1,93 @@
+"""Defines the desired state of a node's proxy, and the counters that the proxy reports. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import field, frozen
+
+from swarm.model.specs import RouteProtocol
+
+
+@frozen(weakref_slot=False)
+class RouteTarget:
+    """The destination of the requests for one path of a host: a hidden port of the routing mesh, or another host."""
+
+    path: str = ""
+    port: int = 0
+    """The hidden port, or 0 for a redirect."""
+    protocol: RouteProtocol = RouteProtocol.HTTP
+    canary_port: int = 0
+    """The hidden port of the service that receives `canary_share` percent of the requests, or 0."""
+    canary_share: int = 0
+    redirect: str = ""
+    """The host to redirect to."""
+
+
+@frozen(weakref_slot=False)
+class Site:
+    """A routed host, with the routes and access rules of all services that use it."""
+
+    host: str
+    targets: tuple[RouteTarget, ...] = ()
+    """The routes, sorted by path."""
+    has_tls: bool = True
+    answers_challenges: bool = False
+    """Whether the proxy answers HTTP-01 challenges, which it does only for hosts with automatic certificates."""
+    allow: tuple[str, ...] = ()
+    """The client address ranges that may reach the host. If empty, all clients may."""
+    logins: tuple[str, ...] | None = field(default=None, repr=False)
+    """The results of `hash_login` for the accepted logins, or None if the host needs no login. An empty tuple admits nobody."""
+
+
+@frozen(weakref_slot=False)
+class ServerCertificate:
+    """A certificate chain and its private key, in PEM format."""
+
+    host: str
+    chain: str
+    key: str = field(repr=False)
+
+
+@frozen
+class ProxySettings:
+    """The proxy's settings that apply to all hosts."""
+
+    http_port: int = 80
+    https_port: int = 443
+    trusted_proxies: tuple[str, ...] = ()
+    has_access_log: bool = False
+    thumbprint: str = ""
+    """The thumbprint of the ACME account's key, or empty if there is no account yet."""
+
+
+@frozen
+class ProxyState:
+    """The complete desired state of a node's proxy."""
+
+    settings: ProxySettings = ProxySettings()
+    sites: Mapping[str, Site] = field(factory=dict)
+    """The sites by host."""
+    certificates: Mapping[str, ServerCertificate] = field(factory=dict)
+    """The certificates by host, which may be a wildcard."""
+    empty_ports: frozenset[int] = frozenset()
+    """The hidden ports that have had no task for ten seconds. Their requests get status 503 at once."""
+
+
+LATENCY_BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10000)
+"""The upper bounds of the buckets of the latency histogram."""
+
+
+@frozen(weakref_slot=False)
+class RouteCounters:
+    """The requests that one proxy has handled for one route. The counters restart at 0 when the proxy restarts."""
+
+    host: str
+    path: str = ""
+    requests: int = 0
+    client_errors: int = 0
+    """The number of responses with a 4xx status."""
+    server_errors: int = 0
+    """The number of responses with a 5xx status, including those of the proxy itself."""
+    latency_buckets: tuple[int, ...] = ()
+    """The number of responses in each bucket of `LATENCY_BOUNDS_MS`, followed by the number of slower ones."""

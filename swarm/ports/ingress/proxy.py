@@ -1,0 +1,37 @@
+"""Defines the interface to a node's HTTP proxy. The proxy is a separate process that outlives the daemon."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
+
+
+class ProxyError(Exception):
+    """The proxy cannot serve routes. The message gives the cause or the remedy, such as `port 80 is in use`."""
+
+
+class Proxy(Protocol):
+    """A node's proxy. The caller must not overlap calls of `apply`, `restore` and `stop`."""
+
+    async def restore(self) -> bool:
+        """Adopt the proxy that an earlier daemon left running, or restart it from its files if it has exited.
+
+        Return False if the node has no proxy. The routes are not changed. Raises ProxyError.
+        """
+
+    async def apply(self, state: ProxyState) -> Mapping[str, str]:
+        """Make the proxy serve `state`, and start it if it is not running. Only the differences are sent.
+
+        Return the reason for each certificate that the proxy refused, by host. Raises ProxyError.
+        """
+
+    async def wait_for_exit(self) -> None:
+        """Return once the proxy is no longer running."""
+
+    async def read_counters(self) -> tuple[RouteCounters, ...]:
+        """Return the counters of the routes that have received requests, or nothing if the proxy is not running."""
+
+    async def stop(self) -> None:
+        """Stop the proxy, if it is running, and remove its files."""
