@@ -33,9 +33,9 @@ from tests.ports.storage import loop_disks
 Need: TypeAlias = str | Callable[[], str]
 
 TOOLS = (
-    "bash", "bridge", "busybox", "dash", "docker", "dockerd", "git", "ip", "ip6tables-legacy", "ip6tables-nft", "iptables",
-    "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "nft", "nsenter", "prometheus", "setpriv", "sysctl",
-    "systemd-analyze", "unshare", "wg",
+    "bash", "bridge", "busybox", "certutil", "dash", "docker", "dockerd", "git", "haproxy", "ip", "ip6tables-legacy",
+    "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "nft", "nsenter",
+    "prometheus", "setpriv", "sysctl", "systemd-analyze", "unshare", "wg",
 )  # fmt: skip
 """Programs that must be in the PATH."""
 
@@ -92,6 +92,15 @@ def _probe_browser() -> str:
     return "" if chromium() else "Chromium is not installed"
 
 
+def _probe_pebble() -> str:
+    remedy = "run `.ci/pebble DIRECTORY`, and add the directory to the PATH"
+    program = shutil.which("pebble")
+    if program is None or shutil.which("pebble-challtestsrv") is None:
+        return f"Pebble is not installed: {remedy}"
+    # Debian's builds do not report their version, so look for the name of the endpoint.
+    return "" if b"renewalInfo" in Path(program).read_bytes() else f"this Pebble has no ARI: {remedy}"
+
+
 FEATURES = {
     "root": Feature(probe=lambda: "" if os.geteuid() == 0 else "the tests do not run as root"),
     # The machine's Docker Engine. The test image is built from the machine's busybox.
@@ -108,6 +117,8 @@ FEATURES = {
     "tmpfs": Feature(("root", "unshare"), _probe_tmpfs),
     "ipv6": Feature(probe=lambda: "" if socket.has_dualstack_ipv6() else "this machine has no IPv6"),
     "browser": Feature(probe=_probe_browser),
+    # The ACME test server and its DNS server. They run only in network namespaces without a route out.
+    "pebble": Feature(("netns",), _probe_pebble),
     **{name: Feature(("root", f"mkfs.{name}"), partial(_probe_loop_disk, name)) for name in loop_disks.FILE_SYSTEMS},
 }
 

@@ -32,7 +32,10 @@ OUTSIDE = "machine-outside"
 IMAGE = "busybox:lab"
 START_S = 180
 MANAGERS = 3
-PACKAGES = "docker.io iptables nftables iproute2 wireguard-tools python3 busybox-static ca-certificates procps ufw firewalld dbus"
+PACKAGES = (
+    "docker.io haproxy iptables nftables iproute2 wireguard-tools python3 busybox-static ca-certificates procps ufw "
+    "firewalld dbus"
+)
 MORE = {"bullseye": "", "bookworm": "wireguard-go"}
 """The additional packages for older releases, which package them differently. All other releases use `NEWER`."""
 NEWER = "wireguard-go docker-cli podman"
