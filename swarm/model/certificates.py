@@ -6,10 +6,49 @@ an election cannot reset the backoff.
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from attrs import field, frozen
 
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
+
+
+class CertificateProblem(StrEnum):
+    """The kind of problem that keeps a host from getting or using a certificate."""
+
+    NONE = ""
+    NO_DNS = "no-dns"
+    """The host has no address. This is expected when a service is deployed before its DNS record exists."""
+    WRONG_ADDRESS = "wrong-address"
+    """An address of the host belongs to another server."""
+    PORT_CLOSED = "port-closed"
+    CAA = "caa"
+    RATE_LIMIT = "rate-limit"
+    FRONT_PROXY = "front-proxy"
+    """A proxy in front of the cluster does not pass the challenge on."""
+    REDIRECT_LOOP = "redirect-loop"
+    """A proxy in front of the cluster uses plain HTTP. This also affects hosts that have a certificate."""
+    NEEDS_CUSTOM = "needs-custom"
+    """The host is a wildcard, or the CA refuses its name. An admin must run `swarm cert set`."""
+    NO_PROXY = "no-proxy"
+    """No ingress node is ready to answer the challenge."""
+    CA_ERROR = "ca-error"
+    """The CA cannot be reached, or it reported an error of no other kind."""
+
+
+@frozen(weakref_slot=False)
+class AcmeOrder:
+    """An open order for a certificate. It is stored before the CA hears of it, so that a new leader can continue it."""
+
+    directory_url: str
+    key: str = field(repr=False)
+    """The private key of the future certificate, in PEM format. It stays with the managers until the order completes."""
+    started_at: Instant
+    url: str = ""
+    """The order's URL, or empty until the CA has created the order."""
+    buckets: tuple[str, ...] = ()
+    """The IDs of the rate limit buckets that get their token back if no certificate is issued."""
 
 
 @union_tag("HostCertificate")
@@ -34,7 +73,20 @@ class HostCertificate:
     failing_since: Instant = NEVER
     """The time of the first of the current series of failed attempts, or `NEVER`."""
     next_attempt_at: Instant = NEVER
-    """The time at which the next order is placed."""
+    """The time at which the next order is placed after a failure, or `NEVER`."""
+    problem_kind: CertificateProblem = CertificateProblem.NONE
+    directory_url: str = ""
+    """The ACME directory of the CA that issued `chain`. Empty for a custom certificate."""
+    renew_at: Instant = NEVER
+    """The time at which renewal begins. `NEVER` for a custom certificate."""
+    order: AcmeOrder | None = None
+    failures: int = 0
+    """The number of consecutive orders that have failed."""
+    awaits_check: bool = False
+    """Whether the last check of the host's addresses failed. If a later one passes, the order is placed early."""
+    is_requested: bool = False
+    """Whether an admin has asked for an order with `swarm cert renew`, which has not been placed yet."""
+    changed_at: Instant = NEVER
     version: Version = Version(0)
 
     @property
@@ -52,8 +104,28 @@ class AcmeAccount:
     """The account's private key, in PEM format. It never leaves the managers."""
     thumbprint: str
     """The thumbprint of the key (RFC 7638), from which the proxies compute their answers to HTTP-01 challenges."""
+    terms_url: str = ""
+    """The URL of the CA's terms of service, or empty if the CA has none or has not been reached yet."""
+    url: str = ""
+    """The account's URL, or empty until the key has been registered with the CA."""
     version: Version = Version(0)
 
     @property
     def id(self) -> str:
         return self.directory_url
+
+
+@union_tag("AcmeRateBucket")
+@frozen(weakref_slot=False)
+class AcmeRateBucket:
+    """The leader's copy of one of the CA's token buckets. A bucket that is not stored is full."""
+
+    id: str
+    full_at: Instant
+    """The time at which the bucket will have refilled. Each token that is taken moves this time forward."""
+    version: Version = Version(0)
+
+
+def to_wildcard(host: str) -> str:
+    """Return the wildcard that covers a host, such as `*.example.com` for `shop.example.com`."""
+    return "*." + host.partition(".")[2]

@@ -42,6 +42,10 @@ class Kind(StrEnum):
     STACK_PART = "stack-part"
     ALERT = "alert"
     WEBHOOK = "webhook"
+    CERTIFICATE = "certificate"
+    """The TLS certificates of routed hosts."""
+    ACME_ACCOUNT = "acme-account"
+    ACME_BUCKET = "acme-bucket"
     AUDIT = "audit"
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
 

@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.cluster import Cluster as Cluster
 from swarm.model.cluster import JoinTokens as JoinTokens
 from swarm.model.cluster import ManagerLock as ManagerLock
@@ -456,4 +457,7 @@ StoreObject: TypeAlias = (
     | StackPart
     | Alert
     | Webhook
+    | HostCertificate
+    | AcmeAccount
+    | AcmeRateBucket
 )

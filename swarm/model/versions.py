@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_prefix
 from swarm.model.alerts import Alert, Webhook
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
@@ -324,6 +325,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, TASK_FAILURES_VERSION)
             if isinstance(change.object, Alert | Webhook):
                 version = max(version, ALERTS_VERSION)
+            if isinstance(change.object, HostCertificate | AcmeAccount | AcmeRateBucket):
+                version = max(version, ROUTES_VERSION)
             if isinstance(change.object, CsiVolume):
                 version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Stack | Release | StackPart):

@@ -31,7 +31,15 @@ from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS_AUTHOR = "managers"
 """The author of changes that no operator requested, such as an automatic rollback."""
-EVENT_KINDS = frozenset(Kind) - {Kind.REVISION, Kind.FAILURE, Kind.AUDIT, Kind.STACK, Kind.STACK_PART}
+EVENT_KINDS = frozenset(Kind) - {
+    Kind.REVISION,
+    Kind.FAILURE,
+    Kind.AUDIT,
+    Kind.STACK,
+    Kind.STACK_PART,
+    Kind.ACME_ACCOUNT,
+    Kind.ACME_BUCKET,
+}
 """The store tables whose changes can produce events. Revisions are reported as part of their service's events."""
 
 

@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
 from swarm.model.failures import TaskFailure
@@ -213,6 +214,10 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return at or fired_at
         case Webhook(created_at=created_at, attempted_at=at):
             return max(at, created_at)
+        case HostCertificate(changed_at=at):
+            return at
+        case AcmeAccount() | AcmeRateBucket():
+            return NEVER
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)
         case Cluster(changed_at=at, created_at=created_at):

@@ -21,6 +21,7 @@ import msgpack
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Transaction, Update
 from swarm.model.codec.columns import get_column_codec
 from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
@@ -61,6 +62,9 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     TaskFailure,
     Alert,
     Webhook,
+    HostCertificate,
+    AcmeAccount,
+    AcmeRateBucket,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

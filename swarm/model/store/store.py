@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import cast
 
 from swarm.model.alerts import Alert, Webhook
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Advance, Assign, Create, Kind, Transaction, TransactionResult
 from swarm.model.codec.construct import make_constructor
 from swarm.model.events import Event
@@ -165,6 +166,12 @@ class Store(StoreTables):
             self.alerts.put(cast("Alert | None", before), cast("Alert | None", after))
         elif kind is Kind.WEBHOOK:
             self.alerts.put_webhook(cast("Webhook | None", before), cast("Webhook | None", after))
+        elif kind is Kind.CERTIFICATE:
+            self.certificates.put(cast("HostCertificate | None", before), cast("HostCertificate | None", after))
+        elif kind is Kind.ACME_ACCOUNT:
+            self.certificates.put_account(cast("AcmeAccount | None", before), cast("AcmeAccount | None", after))
+        elif kind is Kind.ACME_BUCKET:
+            self.certificates.put_bucket(cast("AcmeRateBucket | None", before), cast("AcmeRateBucket | None", after))
         elif kind is Kind.STACK:
             self.stacks.put_stack(cast("Stack | None", before), cast("Stack | None", after))
         elif kind is Kind.RELEASE:

@@ -15,6 +15,7 @@ from attrs import evolve
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import make_copier
 from swarm.model.failures import TaskFailure
@@ -27,6 +28,7 @@ from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
 from swarm.model.store.image_table import ImagePlatformTable
@@ -47,9 +49,31 @@ class StoreTables:
     """All rows and indexes of the store. Implements `view.StoreView`."""
 
     __slots__ = (
-        "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_one_offs", "_pending",
-        "_service_ids", "_services", "_task_ids", "_tasks", "_version", "alerts", "audit", "failures", "files", "images",
-        "networks", "published", "shared", "stacks", "volumes",
+        "_cluster",
+        "_holders",
+        "_hostnames",
+        "_lineages",
+        "_names",
+        "_node_ids",
+        "_nodes",
+        "_one_offs",
+        "_pending",
+        "_service_ids",
+        "_services",
+        "_task_ids",
+        "_tasks",
+        "_version",
+        "alerts",
+        "audit",
+        "certificates",
+        "failures",
+        "files",
+        "images",
+        "networks",
+        "published",
+        "shared",
+        "stacks",
+        "volumes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -57,6 +81,7 @@ class StoreTables:
         self.shared = SharedSpecs()
         self.alerts = AlertTable()
         self.audit = AuditTable()
+        self.certificates = CertificateTable()
         self.failures = FailureTable()
         self.files = FileTable()
         self.networks = NetworkTable()
@@ -224,6 +249,12 @@ class StoreTables:
             return self.stacks.find_release(id)
         if kind is Kind.STACK_PART:
             return self.stacks.get_part(id)
+        if kind is Kind.CERTIFICATE:
+            return self.certificates.get(id)
+        if kind is Kind.ACME_ACCOUNT:
+            return self.certificates.get_account(id)
+        if kind is Kind.ACME_BUCKET:
+            return self.certificates.get_bucket(id)
         if kind is Kind.ALERT:
             return self.alerts.get(id)
         if kind is Kind.WEBHOOK:
@@ -416,6 +447,7 @@ class StoreTables:
         rows += self.failures.all()
         rows += self.stacks.dump()
         rows += [*self.alerts.all(), *self.alerts.list_webhooks()]
+        rows += [*self.certificates.list_accounts(), *self.certificates.list_buckets(), *self.certificates.all()]
         rows += self.audit.list_pages()
         return rows
 
@@ -463,6 +495,12 @@ class StoreTables:
                     self.alerts.put(None, stored)
                 case Webhook():
                     self.alerts.put_webhook(None, stored)
+                case HostCertificate():
+                    self.certificates.put(None, stored)
+                case AcmeAccount():
+                    self.certificates.put_account(None, stored)
+                case AcmeRateBucket():
+                    self.certificates.put_bucket(None, stored)
                 case AuditPage():
                     self.audit.load(stored)
 

@@ -15,6 +15,7 @@ from attrs import evolve
 from swarm.model.addresses.subnets import subnets_overlap
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage, AuditRecord
+from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import (
     Advance,
     AppendAudit,
@@ -79,6 +80,9 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     StackPart: Kind.STACK_PART,
     Alert: Kind.ALERT,
     Webhook: Kind.WEBHOOK,
+    HostCertificate: Kind.CERTIFICATE,
+    AcmeAccount: Kind.ACME_ACCOUNT,
+    AcmeRateBucket: Kind.ACME_BUCKET,
 }
 
 _IMMUTABLE_KIND_HINTS = {

@@ -17,6 +17,7 @@ from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
@@ -47,6 +48,11 @@ class StoreView(Protocol):
     @property
     def audit(self) -> AuditTable:
         """The audit log."""
+        ...
+
+    @property
+    def certificates(self) -> CertificateTable:
+        """The certificates of routed hosts, and the ACME accounts."""
         ...
 
     @property
