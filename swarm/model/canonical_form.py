@@ -23,6 +23,7 @@ from attrs import evolve, fields
 from swarm.model.image import to_familiar_name
 from swarm.model.objects import make_network_key
 from swarm.model.placement.constraints import ENGINE_LABEL_PREFIX, NODE_LABEL_PREFIX, ConstraintError, parse
+from swarm.model.published_ports import list_hidden_ports
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     EXTERNAL_VOLUME_OPTION,
@@ -110,6 +111,8 @@ def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
     replaced.
     """
     if spec.at_most_one is not other.at_most_one:
+        return False
+    if list_hidden_ports(spec) != list_hidden_ports(other):
         return False
     if spec.task == other.task and spec.ports == other.ports:
         return True

@@ -270,6 +270,13 @@ class Service:
     """The job iteration that a stack rollback has waived. While it is the current iteration, the services
     that wait for the job treat it as completed.
     """
+    route_ranks: dict[str, int] = field(factory=dict, hash=False)
+    """The rank of each route that a release is moving here from another service, keyed by `make_route_key`.
+
+    Other routes have rank 0. The lowest rank is served, so the old service keeps the requests until it drops the route.
+    """
+    guest_hosts: tuple[str, ...] = ()
+    """The routed hosts that belonged to another stack when an admin shared them with this service."""
 
     @property
     def is_run_waived(self) -> bool:

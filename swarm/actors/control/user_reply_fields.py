@@ -352,6 +352,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ServiceView: _build_field_rules("service running desired completed addresses keeps_failing", set_aside=filter_text),
     Service: _build_field_rules(
         "id spec revision previous update_status job_iteration last_execution created_at updated_at version numbers "
+        "route_ranks guest_hosts "
         "runs due_after is_dormant waived_iteration"
     ),
     JobRun: _build_field_rules(

@@ -34,6 +34,7 @@ from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
+from swarm.model.store.route_table import RouteTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.service_index import PendingTasks, ServiceIndex, ServiceSlots, ServiceTasks
 from swarm.model.store.sharing import SharedSpecs
@@ -70,7 +71,7 @@ class StoreTables:
         "files",
         "images",
         "networks",
-        "published",
+        "published", "routes",
         "shared",
         "stacks",
         "volumes",
@@ -86,6 +87,7 @@ class StoreTables:
         self.files = FileTable()
         self.networks = NetworkTable()
         self.published = PublishedPortTable()
+        self.routes = RouteTable()
         self.volumes = VolumeTable()
         self.stacks = StackTable()
         self._cluster: Cluster | None = None
@@ -299,6 +301,8 @@ class StoreTables:
         self.stacks.put_service(before, after)
         if before is None or after is None or before.spec is not after.spec:
             self.published.put(before, after)
+        if before is None or after is None or before.spec is not after.spec or before.route_ranks != after.route_ranks:
+            self.routes.put(before, after)
         if before is not None and (after is None or after.spec.name != before.spec.name):
             # Another service in the same transaction may already have taken the name.
             name = before.spec.name.casefold()
@@ -320,7 +324,7 @@ class StoreTables:
     def _put_revision(self, before: Revision | None, after: Revision | None) -> None:
         revision = after if after is not None else before
         assert revision is not None, "a change must have an old or a new object"
-        for table in (self.files, self.networks, self.published, self.volumes):
+        for table in (self.files, self.networks, self.published, self.routes, self.volumes):
             table.put_revision(revision, is_stored=after is not None)
         if after is not None:
             lineage = self._lineages.get(after.service_id)

@@ -22,6 +22,7 @@ from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
+from swarm.model.store.route_table import RouteTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.stack_table import StackTable
 from swarm.model.store.volume_table import VolumeTable
@@ -78,6 +79,11 @@ class StoreView(Protocol):
     @property
     def published(self) -> PublishedPortTable:
         """The table of published ports, and of the services that occupy them."""
+        ...
+
+    @property
+    def routes(self) -> RouteTable:
+        """The index of routed hosts and hidden ports."""
         ...
 
     @property

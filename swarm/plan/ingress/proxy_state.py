@@ -22,6 +22,8 @@ class RouteTarget:
     canary_share: int = 0
     redirect: str = ""
     """The host to redirect to."""
+    service: str = ""
+    """The name of the service that has the route."""
 
 
 @frozen(weakref_slot=False)

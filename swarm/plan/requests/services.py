@@ -31,6 +31,7 @@ from swarm.model.text.quote import quote_input
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
+from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
@@ -222,6 +223,7 @@ def create_service(
         )
     id = ServiceId(ids.new())
     check_automatic_failover(view, id, spec)
+    spec = assign_hidden_ports(view, id, spec)
     is_unscheduled_job = is_job(spec) and spec.schedule is None
     service = Service(
         id=id,

@@ -19,6 +19,7 @@ from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchState, make_update_prefetch_id
+from swarm.model.published_ports import list_hidden_ports
 from swarm.model.specs import ContainerSpec, GlobalJob, Placement, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
@@ -319,6 +320,11 @@ class ServiceContext:
         # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
         if old_spec is None or old_spec.at_most_one != self.spec.at_most_one:
             return lambda task: False
+        # A task serves the hidden ports of its own revision. One that serves more than the routes need can stay.
+        if not set(list_hidden_ports(self.spec)).issubset(list_hidden_ports(old_spec)):
+            return lambda task: False
+        if old_spec.routes or self.spec.routes:
+            old_spec = evolve(old_spec, routes=self.spec.routes)
         if has_equivalent_tasks(old_spec, self.spec):
             return lambda task: True
         if (old_spec := canonicalize_for_running_tasks(old_spec)).ports == (

@@ -25,6 +25,7 @@ from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, Updat
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
 from swarm.plan.images.holders import has_cluster_image
+from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
@@ -49,6 +50,7 @@ def revise_service(
 
     If `keeps_previous` is true, the rollback target stays the same. See `build_next_revision` for `starts_run`.
     """
+    spec = assign_hidden_ports(view, service.id, spec)
     state = service.update_status.state if service.update_status else UpdateState.UNKNOWN
     if starts_run is None:
         starts_run = does_update_start_run(service.spec, spec, is_dormant=_is_awaiting_manual_run(service))
@@ -119,6 +121,7 @@ def build_next_revision(
     If the service is a job and `starts_run` is true, a new run replaces the runs in progress. Otherwise the change
     neither starts nor stops a run.
     """
+    spec = assign_hidden_ports(view, service.id, spec)
     newest = max((revision.number for revision in view.revisions_of(service.id)), default=service.revision)
     number = RevisionNumber(max(newest, service.revision) + 1)
     if is_job(spec):

@@ -1,0 +1,111 @@
+"""Assigns hidden ports, the routing mesh ports through which the proxies reach a service's tasks. Pure.
+
+A task serves the hidden ports of its own revision, so the choice of numbers decides two things:
+
+1. Which tasks are replaced. A route to a port that is already routed reuses its number, and replaces no task.
+2. Which tasks a route reaches during an update. A route whose port changes keeps its number, so it reaches the old
+   tasks at the old port and the new tasks at the new one. No other route may join that number, because a public host
+   would then reach the old tasks' old port, which may be a private one.
+
+A number belongs to a service for as long as a stored revision has it, which covers all tasks and rollback targets. A
+node that has lost contact with the managers may go on using the number after that, so released numbers go to the back
+of the queue: they are reused only when no other number is free, oldest first.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Iterator
+from itertools import chain
+
+from attrs import evolve
+
+from swarm.model.addresses.host_port import split_address
+from swarm.model.addresses.published_ports import HIDDEN_FIRST, HIDDEN_LAST
+from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import ServiceId
+from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.specs import Route, ServiceSpec
+from swarm.model.states import PortProtocol
+from swarm.model.store.view import StoreView
+
+HIDDEN_PORT_COUNT = HIDDEN_LAST - HIDDEN_FIRST + 1
+
+
+def assign_hidden_ports(view: StoreView, id: ServiceId, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with a hidden port for each route that has a port. The numbers in `spec` are ignored.
+
+    Raises PRECONDITION if the service needs a new number and none is free.
+    """
+    if not spec.routes:
+        return spec
+    service = view.service(id)
+    routed = [route for route in spec.routes if route.port]
+    numbers = {} if service is None else _inherit_numbers(service.spec, spec, routed)
+    targets = {number: route.port for route, number in numbers.items()}
+    old_targets = {} if service is None else {route.hidden_port: route.port for route in service.spec.routes}
+    by_port = {port: number for number, port in old_targets.items() if targets.get(number, port) == port}
+    free = _iter_free_numbers(view, id, spec)
+    for route in routed:
+        if route in numbers:
+            continue
+        if route.port not in by_port:
+            earlier = _find_earlier_number(view, id, route.port, {*targets, *old_targets})
+            by_port[route.port] = earlier or next(free)
+        numbers[route] = by_port[route.port]
+        targets[numbers[route]] = route.port
+    routes = tuple([evolve(route, hidden_port=numbers.get(route, 0)) for route in spec.routes])
+    return spec if routes == spec.routes else evolve(spec, routes=routes)
+
+
+def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collection[Route]) -> dict[Route, int]:
+    """Return the numbers of the routes that keep the hidden port that their host and path already have."""
+    old_routes = {(route.host, route.path): route for route in old_spec.routes if route.hidden_port}
+    pairs = [(route, old) for route in routes if (old := old_routes.get((route.host, route.path))) is not None]
+    numbers = {route: old.hidden_port for route, old in pairs if route.port == old.port}
+    targets = {number: route.port for route, number in numbers.items()}
+    moved = [(route, old) for route, old in pairs if route.port != old.port]
+    old_ports = {route.port for route in old_routes.values()}
+    are_ports_served = old_ports.issuperset(route.port for route in routes)
+    if moved and are_ports_served and has_equivalent_tasks(evolve(old_spec, routes=()), evolve(spec, routes=())):
+        return numbers  # the running tasks can stay, so the routes switch to the numbers that those ports have
+    for route, old in moved:
+        # Routes that shared a number may now go to different ports. Only one of those ports can keep the number.
+        if targets.setdefault(old.hidden_port, route.port) == route.port:
+            numbers[route] = old.hidden_port
+    return numbers
+
+
+def _find_earlier_number(view: StoreView, id: ServiceId, port: int, taken: Collection[int]) -> int:
+    """Return a number that the service's stored revisions have only ever used for `port`, or 0 if there is none."""
+    ports: dict[int, set[int]] = {}
+    for revision in view.revisions_of(id):
+        for route in revision.spec.routes:
+            ports.setdefault(route.hidden_port, set()).add(route.port)
+    return next((number for number in reversed(ports) if ports[number] == {port} and number not in taken), 0)
+
+
+def _iter_free_numbers(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Iterator[int]:
+    """Yield the free numbers, those that were released last at the end. Raises PRECONDITION once they run out."""
+    # Each service starts at its own offset, so that concurrent requests rarely choose the same number. The store
+    # refuses the later request if they do.
+    offset = zlib.crc32(id.encode())
+    released = view.routes.list_released_ports()
+    in_turn = (HIDDEN_FIRST + (offset + step) % HIDDEN_PORT_COUNT for step in range(HIDDEN_PORT_COUNT))
+    reserved = {port.published for port in list_ingress_ports(spec)} | {number for _, number in list_host_ports(spec)}
+    reserved |= {
+        split_address(node.manager.address)[1] for node in view.nodes() if node.manager and node.manager.address
+    }
+    if view.cluster is not None:
+        reserved |= {view.cluster.settings.ingress.http_port, view.cluster.settings.ingress.https_port}
+    for number in chain((number for number in in_turn if number not in released), released):
+        key = (PortProtocol.TCP.value, number)
+        is_published = view.published.get_ingress_owner(key) or view.published.get_host_port_consumers(key)
+        if number not in reserved and not is_published and view.routes.get_hidden_port_owner(number) is None:
+            yield number
+    raise SwarmError(
+        ErrorCode.PRECONDITION,
+        f"service {spec.name} cannot have another routed port: all {HIDDEN_PORT_COUNT} hidden ports are in use",
+        {"hint": "remove services that are no longer needed; routes to the same port of a service share a hidden port"},
+    )

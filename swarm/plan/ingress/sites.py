@@ -1,0 +1,100 @@
+"""Merges the routes of all services on a host into the site that the proxies serve. Pure.
+
+`auth`, `allow` and `tls` cover the whole host. Where routes disagree, the result is the strictest one: a client must
+satisfy every route that sets a key, and one route with TLS turns TLS on. A route can therefore never weaken another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import groupby
+
+from swarm.model.specs import FileReference, Route
+from swarm.model.states import FileKind
+from swarm.model.store.route_table import RouteUse
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.logins import hash_logins
+from swarm.plan.ingress.proxy_state import RouteTarget, Site
+
+
+def build_site(view: StoreView, host: str) -> Site | None:
+    """Return the site of a host or wildcard, or None if no service routes it.
+
+    The site changes only with the services that route the host, and with the custom certificates that cover it. A
+    secret needs no watching, because a route names an immutable version of it.
+    """
+    uses = view.routes.list_uses(host)
+    if not uses:
+        return None
+    routes = [use.route for use in uses]
+    has_tls = any(route.has_tls for route in routes)
+    allow, logins = _intersect_allow_lists(routes), _intersect_logins(view, routes)
+    if allow == ():
+        # The lists have no address in common. An empty list would admit every client, so accept no login instead.
+        allow, logins = next(route.allow for route in routes if route.allow), ()
+    return Site(
+        host,
+        tuple([_build_target(primary, canary) for primary, canary in choose_serving_routes(uses)]),
+        has_tls=has_tls,
+        answers_challenges=has_tls and view.certificates.is_automatic(host),
+        allow=allow or (),
+        logins=logins,
+    )
+
+
+def choose_serving_routes(uses: Iterable[RouteUse]) -> list[tuple[RouteUse, RouteUse | None]]:
+    """Return the primary route and the canary, if any, of each path. `uses` is the result of `RouteTable.list_uses`.
+
+    A canary whose primary was removed becomes the primary, so that promoting a canary loses no request.
+    """
+    chosen = []
+    for _, of_path in groupby(uses, key=lambda use: use.route.path):
+        primary, *others = of_path
+        canary = next((use for use in others if use.route.share), None)
+        is_split = canary is not None and not primary.route.share and can_split_requests(primary.route, canary.route)
+        chosen.append((primary, canary if is_split else None))
+    return chosen
+
+
+def can_split_requests(primary: Route, canary: Route) -> bool:
+    """Return True if the proxy can divide one path's requests between these routes."""
+    return not primary.redirect and not canary.redirect and primary.protocol is canary.protocol
+
+
+def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
+    route = primary.route
+    return RouteTarget(
+        path=route.path,
+        port=route.hidden_port,
+        protocol=route.protocol,
+        canary_port=0 if canary is None else canary.route.hidden_port,
+        canary_share=0 if canary is None else canary.route.share,
+        redirect=route.redirect,
+        service=primary.service_name,
+    )
+
+
+def _intersect_logins(view: StoreView, routes: Sequence[Route]) -> tuple[str, ...] | None:
+    """Return the digests of the logins that every `auth` secret has, or None if no route has one."""
+    accepted = []
+    for name, number in {(route.auth, route.auth_number) for route in routes if route.auth}:
+        secret = view.files.resolve_reference(FileReference(FileKind.SECRET, name, number=number))
+        accepted.append(set() if secret is None else set(hash_logins(secret.data)))
+    return tuple(sorted(set.intersection(*accepted))) if accepted else None
+
+
+def _intersect_allow_lists(routes: Sequence[Route]) -> tuple[str, ...] | None:
+    """Return the ranges that every `allow` list covers, or None if no route has such a list."""
+    lists = sorted({route.allow for route in routes if route.allow})
+    if len(lists) <= 1:
+        return lists[0] if lists else None
+    common, *others = [{ip_network(text, strict=False) for text in allow} for allow in lists]
+    for other in others:
+        # Two CIDR ranges are either disjoint or nested, so their intersection is the smaller one.
+        common = {max(one, two, key=_get_prefix_length) for one in common for two in other if one.overlaps(two)}
+    return tuple(sorted(map(str, common)))
+
+
+def _get_prefix_length(network: IPv4Network | IPv6Network) -> int:
+    return network.prefixlen
