@@ -13,6 +13,7 @@ from contextlib import suppress
 
 import trio
 
+from swarm.actors.published_ports.closed_ports import ClosedPortMonitor, ClosedPortReport
 from swarm.actors.published_ports.exclusions import PortReservations, StartingBackends
 from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, SetNftElements, WaitForMeshSync
 from swarm.actors.published_ports.tables import PEER_ELEMENTS_OWNER_KEY, MeshNftState
@@ -59,6 +60,7 @@ class Mesh(Actor):
         entropy: Entropy,
         underlay: Underlay,
         notify_managers: Callable[[], None] = lambda: None,
+        closed_ports: ClosedPortReport | None = None,
     ) -> None:
         """Create the actor. `table` survives a crash of this actor. `notify_managers` is called when the managers need
         an update about this node's ports.
@@ -73,6 +75,9 @@ class Mesh(Actor):
         self._local_nodes = frozenset([self._local_node_number])  # the nodes on this host
         self._resolving: trio.CancelScope | None = None
         self._starting = StartingBackends(data_plane)
+        self._closed_ports = ClosedPortMonitor(
+            data_plane, closed_ports or ClosedPortReport(), self.job, notify_managers
+        )
         self._reservations = PortReservations(data_plane, notify_managers)
         self._tables = MeshNftState(data_plane)
         self._empty_port_timers: dict[PortKey, trio.CancelScope] = {}
@@ -176,11 +181,9 @@ class Mesh(Actor):
         up to `NO_BACKEND_GRACE_S` seconds for a new task.
         """
         owner = _format_owner_key(port)
-        backends = (
-            self._starting.filter_ready(port, self._table.list_backends(port))
-            if port in self._table.list_ports()
-            else None
-        )
+        announced = self._table.list_backends(port)
+        self._closed_ports.set_backends(port, (it for it in announced if it.node == self._local_node_number))
+        backends = self._starting.filter_ready(port, announced) if port in self._table.list_ports() else None
         content = build_port_elements(self._local_node_number, port, backends or (), self._local_nodes)
         # Another program owns the port on this host, so serve only the traffic that other nodes forward.
         if port in self._reservations.refused:

@@ -158,6 +158,8 @@ class NodeDescription:
     """The disks that are nearly full, each as measured when it crossed the threshold (see `plan/alerts/disks.py`)."""
     proxy_error: str = ""
     """The reason why the node serves no routes although it is an ingress node, such as `port 80 is in use`."""
+    closed_ports: tuple[tuple[str, int], ...] = ()
+    """The task ID and port number for each running task that has accepted no connection at the port of a route."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from swarm.actors.networks.balancer import BalancerActor
 from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, WaitForNetworkSync
 from swarm.actors.networks.networks import NetworksActor
 from swarm.actors.pollers import PollingClientTracker
+from swarm.actors.published_ports.closed_ports import ClosedPortReport
 from swarm.actors.published_ports.mesh import Mesh
 from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, WaitForMeshSync
 from swarm.actors.tunnel.messages import Underlay
@@ -216,11 +217,9 @@ class MeshKeeper:
         refresh_description: Callable[[], None],
     ) -> None:
         """Initialize the keeper. `refresh_description` is called to send the managers a new description of this node."""
-        self._make = (
-            None
-            if data_plane is None
-            else partial(Mesh, node_id, data_plane, resolve_host, MeshTable(), entropy, underlay, refresh_description)
-        )
+        self.closed_ports = ClosedPortReport()
+        more = MeshTable(), entropy, underlay, refresh_description, self.closed_ports
+        self._make = None if data_plane is None else partial(Mesh, node_id, data_plane, resolve_host, *more)
         self._actor: Ref | None = None
 
     async def open(self, scope: Scope) -> None:
