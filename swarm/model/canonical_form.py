@@ -42,6 +42,7 @@ from swarm.model.specs import (
     Port,
     ProcessSpec,
     RestartPolicy,
+    Route,
     RuntimeSpec,
     ServiceSpec,
     TaskSpec,
@@ -88,6 +89,7 @@ def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
         ),
         time_limit_s=None if spec.time_limit_s is None else _round_duration(spec.time_limit_s),
         schedule=_canonicalize_schedule(spec.schedule),
+        routes=_sort_unique(map(canonicalize_route, spec.routes), lambda route: (route.host, route.path)),
         confinement=None,  # set by the leader, so not part of what the user specifies
         autoscale=spec.autoscale
         and evolve(
@@ -352,6 +354,16 @@ def _canonicalize_port(port: Port) -> Port:
     if not port.address and not port.is_assigned:  # the usual case, and a service may have thousands of ports
         return port
     return evolve(port, address=_canonicalize_address(port.address), is_assigned=False)
+
+
+def canonicalize_route(route: Route) -> Route:
+    """Return the canonical form of a route, which omits the hidden port that the leader assigns.
+
+    The version of the `auth` secret remains, as for a mounted secret: the leader resolves it before it compares specs.
+    """
+    if not (route.hidden_port or route.auth or route.allow):
+        return route
+    return evolve(route, hidden_port=0, auth=route.auth.casefold(), allow=_sort_unique_strings(route.allow))
 
 
 def _canonicalize_dependency(dependency: Dependency) -> Dependency:

@@ -17,6 +17,8 @@ SHARED_DATA_LABEL = "swarm.shared-data"
 """The container label that allows other containers to write to a service's volumes and directories. Any value except
 `false` enables it.
 """
+ROUTES_LABEL = "swarm.routes"
+"""The service label through which Docker's clients read and write routes. It is never stored."""
 STOP_DELAY_LABEL = "swarm.stop-delay"
 """The service label that sets the delay between removing a task from routing and sending its stop signal."""
 STOP_DELAY_MAX_S = 600.0

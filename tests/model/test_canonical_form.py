@@ -37,6 +37,7 @@ from swarm.model.specs import (
     ResourceRequirements,
     Resources,
     RestartPolicy,
+    Route,
     ScaleMetric,
     ServiceSpec,
     StartCondition,
@@ -201,6 +202,17 @@ SERVICE: Final[dict[str, list[Any]]] = {
         None,
     ],
     "at_most_one": [False, True],
+    "routes": [
+        (Route("a.example", 80, auth="logins", allow=("10.0.0.0/8", "::1/128")), Route("b.example", 80)),
+        (
+            Route("b.example", 80),
+            Route("a.example", 80, auth="Logins", allow=("::1/128", "10.0.0.0/8")),
+        ),
+        (Route("a.example", 80, auth="logins", auth_number=2, allow=("10.0.0.0/8", "::1/128")), Route("b.example", 80)),
+        (Route("a.example", 80, auth="logins", allow=("10.0.0.0/8",)), Route("b.example", 80)),
+        (Route("b.example", 80),),
+        (),
+    ],
 }
 """Sample values for each field. `canonicalize_spec` decides which are equivalent, and `SAME` records the expected result."""
 
@@ -218,6 +230,7 @@ SAME: Final = {
         "after": 2,
         "schedule": 2,
         "autoscale": 2,
+        "routes": 2,
     },
 }
 """The number of leading sample values of each field that are equivalent. All other values are distinct."""

@@ -197,10 +197,12 @@ def _filter_texts(recipient: ReplyRecipient, texts: tuple[str, ...]) -> tuple[st
     return _keep_original_if_unchanged(texts, tuple([filter_text(recipient, text) for text in texts]))
 
 
+def _filter_url(recipient: ReplyRecipient, url: str) -> str:
+    return _keep_original_if_unchanged(url, _URL_USERINFO_PATTERN.sub(HIDDEN_PLACEHOLDER, url))
+
+
 def _filter_urls(recipient: ReplyRecipient, urls: tuple[str, ...]) -> tuple[str, ...]:
-    return _keep_original_if_unchanged(
-        urls, tuple([_URL_USERINFO_PATTERN.sub(HIDDEN_PLACEHOLDER, url) for url in urls])
-    )
+    return _keep_original_if_unchanged(urls, tuple([_filter_url(recipient, url) for url in urls]))
 
 
 def _filter_events(recipient: ReplyRecipient, events: tuple[ClusterEvent, ...]) -> tuple[ClusterEvent, ...]:
@@ -238,6 +240,10 @@ def _filter_steps(recipient: ReplyRecipient, steps: tuple[ReleaseStep, ...]) -> 
         for step in steps
     ]
     return _keep_original_if_unchanged(steps, tuple(visible))
+
+
+def _filter_secret_name(recipient: ReplyRecipient, name: str) -> str:
+    return name if not name or owns_name(recipient.person, name) else HIDDEN_PLACEHOLDER
 
 
 def _filter_secret_names(recipient: ReplyRecipient, secrets: dict[str, str]) -> dict[str, str]:
@@ -309,7 +315,10 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     # Service specs
     specs.ServiceSpec: _build_field_rules(
         "name task mode labels update rollback ports replace_after_s endpoint_mode after schedule autoscale "
-        "at_most_one confinement time_limit_s"
+        "at_most_one confinement time_limit_s routes"
+    ),
+    specs.Route: _build_field_rules(
+        "host port path protocol share auth_number allow redirect has_tls hidden_port", auth=_filter_secret_name
     ),
     specs.TaskSpec: _build_field_rules(
         "runtime resources restart placement log_driver force_update networks", files=_filter_file_references
@@ -536,7 +545,11 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     specs.ClusterSettings: _build_field_rules(
         "task_history_limit heartbeat_period_s replace_after_s certificate_expiry_s raft revision_history_limit "
-        "labels data_path_port tunnel_key_expiry_s autolock address_pools subnet_prefix root_changes rebalances"
+        "labels data_path_port tunnel_key_expiry_s autolock address_pools subnet_prefix root_changes rebalances "
+        "ingress"
+    ),
+    specs.IngressSettings: _build_field_rules(
+        "acme_root trusted_proxies constraints http_port https_port has_access_log", acme_url=_filter_url
     ),
     specs.RaftSettings: _build_field_rules("snapshot_interval kept_entries old_snapshots election_tick heartbeat_tick"),
     JoinTokens: _build_field_rules("", worker=WITHHELD, manager=WITHHELD),

@@ -181,6 +181,10 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         *_make_list_flags(
             "--publish", "Port to publish on every node, PUBLISHED:TARGET[/PROTOCOL], or TARGET for a free port", "-p"
         ),
+        *_make_list_flags(
+            "--route",
+            "Host to serve over HTTPS, HOST[/PATH]:PORT[,KEY=VALUE...]; keys: protocol, share, auth, allow, redirect, tls",
+        ),
         ServiceFlag("--stop-signal", FlagValueKind.TEXT, "Signal to stop a task (default SIGTERM)"),
         ServiceFlag(
             "--stop-delay",

@@ -27,6 +27,7 @@ from swarm.commands.services.flag_values import (
     parse_duration_or_default,
 )
 from swarm.commands.services.network_uses import apply_network_flags
+from swarm.commands.services.routes import apply_route_flags
 from swarm.commands.services.scaling import apply_scaling_flags
 from swarm.commands.services.secret_uses import apply_file_flags
 from swarm.commands.tables import format_mode
@@ -220,7 +221,7 @@ def _apply_service_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         schedule=apply_schedule_flags(flags, spec.schedule),
         time_limit_s=apply_value_flag(flags, "time_limit", parse_time_limit_s, spec.time_limit_s),
     )
-    return apply_scaling_flags(changed, flags)
+    return apply_scaling_flags(apply_route_flags(changed, flags), flags)
 
 
 def _apply_runtime_flags(task: TaskSpec, flags: Flags) -> TaskSpec:

@@ -56,6 +56,7 @@ from swarm.model.specs import (
     ResourceRequirements,
     Resources,
     RestartPolicy,
+    Route,
     ScaleMetric,
     ServiceSpec,
     TaskSpec,
@@ -212,7 +213,8 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     ServiceSpec: {
         **allow_fields("replace_after_s time_limit_s endpoint_mode at_most_one"),
         **dict.fromkeys(
-            ("task", "mode", "update", "rollback", "ports", "after", "schedule", "autoscale"), NESTED_FIELDS_RULE
+            ("task", "mode", "update", "rollback", "ports", "after", "schedule", "autoscale", "routes"),
+            NESTED_FIELDS_RULE,
         ),
         "name": require_own_names("--name", "service"),
         "labels": LABELS_RULE,
@@ -272,6 +274,11 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     Port: {
         "published": FieldRule(FieldRuleKind.LISTED_VALUES, _check_port),
         **allow_fields("target protocol mode name address is_mode_open is_assigned"),
+    },
+    # The leader checks who owns a host for every author, and it overwrites the hidden port.
+    Route: {
+        "auth": require_own_names("--route (x-routes)", "secret"),
+        **allow_fields("host port path protocol share auth_number allow redirect has_tls hidden_port"),
     },
     LogDriver: allow_fields("name options"),  # checked together, as `TaskSpec.log_driver`
     Autoscale: {"metrics": NESTED_FIELDS_RULE, **allow_fields("replicas_min replicas_max")},

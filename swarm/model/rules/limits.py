@@ -18,6 +18,7 @@ import attrs
 from attrs import frozen
 
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
+from swarm.model.rules.route_rules import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.text.quote import quote_input
@@ -79,6 +80,8 @@ _FIELD_DISPLAY_NAMES = {
     ("FileReference", "name"): "secret or config",
     ("NetworkAttachment", "name"): "network",
     ("Port", "name"): "port name",
+    ("Route", "host"): "route host",
+    ("Route", "path"): "route path",
 }
 """The names that error messages use for fields whose own names would be ambiguous."""
 _SCALAR_TYPES = frozenset(("int", "float", "bool", "int | None", "float | None", "bool | None"))
@@ -230,6 +233,7 @@ def _iter_limited_lists(spec: ServiceSpec) -> Iterator[tuple[str, Sized, int]]:
     if spec.autoscale is not None:
         yield "autoscale metrics", spec.autoscale.metrics, AUTOSCALE_METRICS_MAX
     yield "ports", spec.ports, PORTS_MAX
+    yield "routes", spec.routes, ROUTES_PER_SERVICE_MAX
     yield "labels", spec.labels, LIST_ENTRIES_MAX
     if task.log_driver is not None:
         yield "log options", task.log_driver.options, LIST_ENTRIES_MAX

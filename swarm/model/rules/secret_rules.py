@@ -37,7 +37,7 @@ _DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._:/-]{0,254}\Z")
 
 def find_file_problems(kind: FileKind, name: str, data: bytes, driver: str = "") -> list[str]:
     """Return a message for each problem with a new version of a secret or config. The list is empty if it is valid."""
-    errors = [*_check_file_name(kind, name)]
+    errors = [*find_file_name_problems(kind, name)]
     if len(name) > FILE_NAME_LENGTH_MAX:
         name = truncate_input(name)
     if driver and kind is not FileKind.SECRET:
@@ -63,7 +63,7 @@ def find_file_reference_problems(task: TaskSpec) -> Iterator[str]:
     container = task.runtime if isinstance(task.runtime, ContainerSpec) else None
     for reference in task.files:
         file_label = f"{reference.kind.value} {truncate_input(reference.name)}"
-        yield from _check_file_name(reference.kind, reference.name)
+        yield from find_file_name_problems(reference.kind, reference.name)
         yield from _check_file_target(file_label, reference, container)
         if reference.mode is not None and not 0 <= reference.mode <= FILE_MODE_MAX:
             yield f"{file_label}: mode {reference.mode:o} must be between 0 and 1777"
@@ -103,7 +103,7 @@ def _is_ancestor_of_any(path: str, paths: Sequence[str]) -> bool:
     return first < len(paths) and paths[first].startswith(below)
 
 
-def _check_file_name(kind: FileKind, name: str) -> Iterator[str]:
+def find_file_name_problems(kind: FileKind, name: str) -> Iterator[str]:
     if not name:
         yield f"a {kind.value} needs a name"
     elif len(name) > FILE_NAME_LENGTH_MAX:

@@ -24,6 +24,7 @@ from swarm.model.rules.containers import find_container_setting_problems, find_l
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
+from swarm.model.rules.route_rules import find_routes_problems
 from swarm.model.rules.scaling import find_at_most_one_problems, find_autoscale_problems
 from swarm.model.rules.secret_rules import find_file_reference_problems
 from swarm.model.specs import (
@@ -109,7 +110,8 @@ def find_spec_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = No
 
 def _iter_spec_problems(spec: ServiceSpec) -> Iterator[str]:
     checks = (_check_service(spec), _check_task(spec.task), _check_update_configs(spec), _check_ports(spec))
-    return chain(*checks, find_dependency_problems(spec), find_schedule_problems(spec), _check_time_limit(spec))
+    ordering = (find_dependency_problems(spec), find_schedule_problems(spec), _check_time_limit(spec))
+    return chain(*checks, *ordering, find_routes_problems(spec))
 
 
 def find_settings_problems(settings: ClusterSettings) -> list[str]:

@@ -48,6 +48,11 @@ class Route:
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
 
+    @property
+    def address(self) -> str:
+        """The host and path, as in `shop.example.com/api`, which identify the route within its service."""
+        return self.host + self.path
+
 
 @frozen(weakref_slot=False)
 class IngressSettings:

@@ -1,0 +1,58 @@
+"""Converts between a service's routes and the label `swarm.routes`, which Docker's clients use in their place.
+
+The label is never stored. It is converted to routes wherever a spec is written, and derived from the routes whenever a
+Docker client reads one, so the two cannot disagree.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from swarm.model.ingress.syntax import format_route, parse_route
+from swarm.model.labels import ROUTES_LABEL
+from swarm.model.rules.route_rules import ROUTES_PER_SERVICE_MAX
+from swarm.model.specs import Labels, Route, ServiceSpec
+
+LABEL_LENGTH_MAX = 512 << 10
+"""The maximum length of the label's value, which is checked before the value is parsed."""
+_SEPARATOR_PATTERN = re.compile(r"[ ;]|,(?![a-zA-Z]+=)")
+"""The separators between routes: a space, a semicolon, or a comma that is not followed by `KEY=`."""
+
+
+def split_routes_label(text: str) -> list[str]:
+    """Split the label's value into the texts of its routes. Raises `ValueError` if the value is too large."""
+    if len(text) > LABEL_LENGTH_MAX:
+        raise ValueError(f"the value has {len(text)} characters; at most {LABEL_LENGTH_MAX} are allowed")
+    compact = " ".join(text.split()).replace(", ", ",").replace(" ,", ",")
+    texts = [*filter(None, _SEPARATOR_PATTERN.split(compact))]
+    if len(texts) > ROUTES_PER_SERVICE_MAX:
+        raise ValueError(f"the value has {len(texts)} routes; at most {ROUTES_PER_SERVICE_MAX} are allowed")
+    return texts
+
+
+def format_routes_label(routes: Sequence[Route]) -> str:
+    """Return the value of the label for these routes."""
+    return " ".join(map(format_route, routes))
+
+
+def add_routes_label(spec: ServiceSpec) -> Labels:
+    """Return the service's labels as Docker's clients see them."""
+    return {**spec.labels, ROUTES_LABEL: format_routes_label(spec.routes)} if spec.routes else spec.labels
+
+
+def apply_routes_label(spec: ServiceSpec, labels: Labels) -> ServiceSpec:
+    """Return the spec with these labels, and with the routes that their `swarm.routes` label describes.
+
+    This is the inverse of `add_routes_label`. Without the label, the service has no routes. A route whose text is
+    unchanged keeps the fields that the leader assigned. Raises `ValueError`.
+    """
+    current = {format_route(route): route for route in spec.routes}
+    try:
+        texts = split_routes_label(labels.get(ROUTES_LABEL, ""))
+        routes = tuple([current.get(text) or parse_route(text) for text in texts])
+    except ValueError as error:
+        raise ValueError(f"label {ROUTES_LABEL}: {error}") from None
+    return evolve(spec, labels={key: value for key, value in labels.items() if key != ROUTES_LABEL}, routes=routes)

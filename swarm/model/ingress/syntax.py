@@ -1,0 +1,140 @@
+"""Parses and formats routes. Flags, Compose files and the `swarm.routes` label share this syntax.
+
+A route is a list of fields separated by commas. The first field may be the short form `HOST[/PATH][:PORT]`, and the
+others are `KEY=VALUE`. These two routes are equal:
+
+    shop.example.com/api:9000,auth=logins
+    host=shop.example.com,path=/api,port=9000,auth=logins
+
+No valid value contains a comma, an equals sign or whitespace, so the syntax needs no quoting.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from swarm.model.ingress.names import normalize_address_range, normalize_host, normalize_route_path
+from swarm.model.rules.route_rules import SHARE_MAX, SHARE_MIN, find_route_problem
+from swarm.model.specs import Route, RouteProtocol
+from swarm.model.text.quote import quote_input
+
+ROUTE_KEYS = ("host", "path", "port", "protocol", "share", "auth", "allow", "redirect", "tls")
+"""The keys of a route. Only `allow` may be repeated."""
+_TLS_VALUES = {"on": True, "true": True, "yes": True, "off": False, "false": False, "no": False}
+_NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
+
+
+def parse_route(text: str) -> Route:
+    """Parse and validate a route. Raises `ValueError` with a message that quotes the text."""
+    try:
+        return build_route(split_route(text))
+    except ValueError as error:
+        raise ValueError(f"route {quote_input(text)}: {error}") from None
+
+
+def split_route(text: str) -> list[tuple[str, str]]:
+    """Split the text of a route into (key, value) pairs, without checking the values. Raises `ValueError`."""
+    pairs: list[tuple[str, str]] = []
+    for position, field in enumerate(text.split(",")):
+        key, equals, value = field.strip().partition("=")
+        if equals and "/" not in key:
+            pairs.append((key.strip().lower(), value.strip()))
+        elif position == 0:
+            pairs += _split_short_form(field.strip())
+        else:
+            raise ValueError(
+                f"{quote_input(field)} is not of the form KEY=VALUE; give each route separately, and repeat allow= "
+                "for each range"
+            )
+    return pairs
+
+
+def _split_short_form(text: str) -> list[tuple[str, str]]:
+    if "://" in text:
+        raise ValueError("write HOST[/PATH]:PORT without a scheme; add tls=off for plain HTTP")
+    if text.startswith("[") or text.count(":") > 1:
+        raise ValueError("write HOST[/PATH]:PORT with one port, on which the tasks listen; a host cannot be IPv6")
+    address, colon, port = text.partition(":")
+    if "/" in port:
+        raise ValueError("the port comes last: write HOST/PATH:PORT")
+    host, slash, path = address.partition("/")
+    return [("host", host), *([("path", slash + path)] if slash else []), *([("port", port)] if colon else [])]
+
+
+def build_route(pairs: Iterable[tuple[str, str]]) -> Route:
+    """Build a normalized, valid route from (key, value) pairs. Raises `ValueError`."""
+    values: dict[str, str] = {}
+    ranges: list[str] = []
+    for key, value in pairs:
+        if key not in ROUTE_KEYS:
+            raise ValueError(f"unknown key {quote_input(key)}: use {', '.join(ROUTE_KEYS)}")
+        if key in values:
+            raise ValueError(f"{key} is given twice")
+        # An unset variable in `auth=$LOGINS` must not leave the host unprotected.
+        if not value and key != "path":
+            raise ValueError(f"{key} is empty")
+        if key == "allow":
+            ranges.append(normalize_address_range(value))
+        else:
+            values[key] = value
+    route = Route(
+        host=normalize_host(values.get("host", "")),
+        port=_parse_number("port", values.get("port", "0")),
+        path=normalize_route_path(values.get("path", "")),
+        protocol=_parse_protocol(values.get("protocol", RouteProtocol.HTTP)),
+        share=_parse_share(values["share"]) if "share" in values else 0,
+        auth=values.get("auth", ""),
+        allow=tuple(dict.fromkeys(ranges)),
+        redirect=normalize_host(values.get("redirect", "")),
+        has_tls=_parse_tls(values.get("tls", "on")),
+    )
+    if problem := find_route_problem(route):
+        raise ValueError(problem)
+    return route
+
+
+def _parse_number(key: str, text: str) -> int:
+    if not _NUMBER_PATTERN.fullmatch(text):
+        raise ValueError(f"{key} {quote_input(text)} is not a number")
+    return int(text)
+
+
+def _parse_share(text: str) -> int:
+    share = _parse_number("share", text.removesuffix("%"))
+    # A stored share of 0 means that the route is not a canary, which would give it all requests instead of none.
+    if not share:
+        raise ValueError(f"share is 0; it must be between {SHARE_MIN} and {SHARE_MAX} percent, or remove the route")
+    return share
+
+
+def _parse_protocol(text: str) -> RouteProtocol:
+    try:
+        return RouteProtocol(text.lower())
+    except ValueError:
+        raise ValueError(f"protocol {quote_input(text)} is not valid: use http, or h2c for gRPC") from None
+
+
+def _parse_tls(text: str) -> bool:
+    if text.lower() not in _TLS_VALUES:
+        raise ValueError(f"tls {quote_input(text)} is not valid: use on or off")
+    return _TLS_VALUES[text.lower()]
+
+
+def format_route(route: Route) -> str:
+    """Format a route in the syntax that `parse_route` reads. The fields that the leader assigns are omitted."""
+    short_form = f"{route.address}:{route.port}" if route.port else route.address
+    return ",".join([short_form, *(f"{key}={value}" for key, value in list_route_options(route))])
+
+
+def list_route_options(route: Route) -> list[tuple[str, str]]:
+    """Return the (key, value) pairs that the short form cannot express, without those that have their default."""
+    options = [
+        ("redirect", route.redirect),
+        ("protocol", "" if route.protocol is RouteProtocol.HTTP else route.protocol.value),
+        ("share", str(route.share or "")),
+        ("auth", route.auth),
+        *(("allow", address_range) for address_range in route.allow),
+        ("tls", "" if route.has_tls else "off"),
+    ]
+    return [(key, value) for key, value in options if value]
