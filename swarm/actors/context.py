@@ -27,10 +27,12 @@ from swarm.model.store.view import StoreView
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
+from swarm.plan.ingress.directory import IngressDirectory
 from swarm.plan.journal import Journal
 from swarm.plan.usage import UsageTracker
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
+from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.net import Net
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.files import StateDirError
@@ -213,6 +215,14 @@ class NodePorts(Protocol):
         """Return the data plane for the routing mesh, or None if this host cannot serve its published ports."""
         ...
 
+    def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
+        """Return True if an earlier daemon of this node has left an HTTP proxy or its files."""
+        ...
+
+    def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
+        """Return the interface to this node's HTTP proxy. The proxy is not started."""
+        ...
+
     def make_name_server(self) -> NameServer:
         """Create the DNS server for containers."""
         ...
@@ -387,6 +397,8 @@ class ManagerContext:
     """
     usages: UsageTracker = field(factory=UsageTracker)
     """The resource usage of tasks, collected while this manager is the leader."""
+    ingress: IngressDirectory = field(factory=IngressDirectory)
+    """The routed hosts and the progress of each ingress node, tracked while this manager is the leader."""
 
     @property
     def clock(self) -> Clock:

@@ -25,6 +25,7 @@ from swarm.actors.agent.messages import (
     GetAgentStatus,
     LeaveSession,
     LeftRaft,
+    NodeRemoved,
     RefreshDescription,
     RemoveAllTasks,
     SessionUpdate,
@@ -59,6 +60,7 @@ from swarm.runtime import (
     Turn,
     handles,
 )
+from swarm.wire.authorize import NODE_REMOVED_MESSAGE
 from swarm.wire.messages.dispatcher import Assignments, GetLeaveWarnings, LeaveNode, NodeHeartbeat, SessionChanged
 from swarm.wire.messages.node import CheckLeave
 
@@ -211,6 +213,8 @@ class Agent(TaskAccessHandlers):
             log.info("no session with a dispatcher: %s", message.why)
         self._waiting = message.why
         self._refused = message.why if message.denied else self._refused
+        if NODE_REMOVED_MESSAGE in message.why:  # a refused request or a refused connection
+            await self._node.tell(NodeRemoved())
         if message.is_copy:
             log.error("%s", message.why)
             await self._node.tell(CloneDetected())
@@ -235,7 +239,10 @@ class Agent(TaskAccessHandlers):
                 self._finder.update_managers(news.managers)
                 self._usage.set_metrics(news.measures)
                 settings = news.root_certificate, news.tunnel_key_expiry_s, news.issuer
-                await self._node.tell(SessionUpdate(news.node, news.managers, *settings))
+                session_id = "" if self._session is None else self._session.session_id
+                await self._node.tell(
+                    SessionUpdate(news.node, news.managers, *settings, news.serves_routes, session_id)
+                )
             case _:
                 self._restart_session(f"unexpected {type(message.item).__name__} message in an established session")
 

@@ -10,6 +10,7 @@ from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.actors.networks.messages import NameServer
 from swarm.actors.pollers import PollingClientTracker
+from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import Executor, Workload
 from swarm.model.ids import NodeId
@@ -46,6 +47,8 @@ class AgentConfig:
     """A factory for the object that manages CSI volumes. Its argument is the callback to run when a CSI plugin changes."""
     start_gate: StartGate | None = None
     """The gate that a task must pass before it starts using its volumes, or None on a node that cannot scan local volumes."""
+    hidden_ports: HiddenPortStatus = field(factory=HiddenPortStatus, kw_only=True)
+    """The status of the routes' hidden ports, which the routing mesh writes and the node's `proxy` actor reads."""
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

@@ -25,6 +25,13 @@ class SessionUpdate(Message):
     root_certificate: bytes
     tunnel_key_expiry_s: float = ClusterSettings().tunnel_key_expiry_s
     issuer: str = ""
+    serves_routes: bool | None = None
+    session_id: str = ""
+
+
+@frozen
+class NodeRemoved(Message):
+    """A notification that the managers reject this node because it was removed from the cluster."""
 
 
 @frozen

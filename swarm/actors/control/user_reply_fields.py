@@ -444,7 +444,8 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.NodeSpec: _build_field_rules("labels desired_role membership availability refuses stops_stuck"),
     specs.NodeDescription: _build_field_rules(
         "hostname platform resources executors engine_version engine_labels plugins certificate_issuer version silent "
-        "tunnel_keys refused_ports closed_ports lacks images images_port refuses devices drivers guests swarm_version low_disks"
+        "tunnel_keys refused_ports closed_ports lacks images images_port refuses devices drivers guests swarm_version "
+        "low_disks proxy_error refused_certificates has_outdated_proxy"
     ),
     specs.DiskSpace: _build_field_rules("path size_bytes free_bytes inodes free_inodes"),
     specs.TunnelKey: _build_field_rules("generation public"),

@@ -311,6 +311,7 @@ class Dispatcher(Actor):
             elif event.kind is Kind.SERVICE:
                 self._directory.update_service(self._view, ServiceId(event.object.id))
                 self._mesh.update_service(self._view, ServiceId(event.object.id))
+        self._sessions.update_ingress(self._view)
         self._sessions.mark_networks_changed(self._clock.monotonic())
         self._push_updates()
 
@@ -379,6 +380,7 @@ class Dispatcher(Actor):
         self._sessions.managers = {node.id: node.manager.address for node in view.nodes() if node.manager is not None}
         self._directory.reset(view)
         self._mesh.reset(view)
+        self._sessions.update_ingress(view)
         self._presence.watch(view.nodes())
         for session in self._sessions.list_all():
             if view.node(session.node_id) is None:

@@ -15,8 +15,9 @@ from swarm.actors.quarantine import summarize_exception
 from swarm.ca.roots import hash_root_key
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Cluster, ManagerStatus, Node
-from swarm.model.specs import ClusterSettings
+from swarm.model.specs import ClusterSettings, IngressSettings
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.nodes import is_ingress_node
 from swarm.plan.networks.directory import NetworkDirectory, SentVersions
 from swarm.plan.networks.versioned_table import compute_batch_interval_s
 from swarm.plan.nodes.assignments import AssignmentTracker
@@ -111,6 +112,8 @@ class AgentSessions:
         self._issuer = ""
         """The key hash of the root that currently signs certificates."""
         self._tunnel_key_expiry_s = ClusterSettings().tunnel_key_expiry_s
+        self._ingress: IngressSettings | None = None
+        """The settings that select the ingress nodes, or None while the cluster has no routes."""
         self._directory = directory
         self._mesh = mesh
         self._usages = usages
@@ -188,7 +191,11 @@ class AgentSessions:
     def mark_node_changed(self, old_node: Node | None, new_node: Node) -> None:
         """Mark the node's own record as changed. Changes that the agent itself reported are not sent back to it."""
         session = self._by_node.get(new_node.id)
-        if session is not None and (old_node is None or _is_change_relevant_to_agent(old_node, new_node)):
+        if session is not None and (
+            old_node is None
+            or _is_change_relevant_to_agent(old_node, new_node)
+            or self._serves_routes(old_node) != self._serves_routes(new_node)
+        ):
             session.news = True
             self._dirty[new_node.id] = None
 
@@ -229,6 +236,18 @@ class AgentSessions:
         if newest != (self._trusted_roots, self._issuer, self._tunnel_key_expiry_s):
             self._trusted_roots, self._issuer, self._tunnel_key_expiry_s = newest
             self._mark_all_changed()
+
+    def update_ingress(self, view: StoreView) -> None:
+        """Mark all sessions dirty if the cluster has got its first route or lost its last, or selects other ingress nodes."""
+        ingress = None
+        if view.routes.has_routes and view.cluster is not None:
+            ingress = IngressSettings(constraints=view.cluster.settings.ingress.constraints)
+        if ingress != self._ingress:
+            self._ingress = ingress
+            self._mark_all_changed()
+
+    def _serves_routes(self, node: Node) -> bool:
+        return self._ingress is not None and is_ingress_node(self._ingress, node)
 
     def _mark_all_changed(self) -> None:
         for session in self._by_node.values():
@@ -318,7 +337,7 @@ class AgentSessions:
         if node is not None:
             managers = tuple(ManagerAddress(id, address) for id, address in sorted(self.managers.items()))
             security_settings = self._trusted_roots, self._tunnel_key_expiry_s, self._issuer
-            items.append(SessionChanged(node, managers, *security_settings, measures=measures))
+            items.append(SessionChanged(node, managers, *security_settings, measures, self._serves_routes(node)))
         assignments = self._build_assignments(session, view)
         if assignments is not None:
             items.append(assignments)

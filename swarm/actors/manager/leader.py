@@ -22,6 +22,8 @@ from swarm.actors.dispatcher.secret_drivers import dial_secret_driver
 from swarm.actors.doctor.doctor import Doctor
 from swarm.actors.identity.authority import record_certificate
 from swarm.actors.images.images import ImagesActor
+from swarm.actors.ingress.distributor import IngressDistributor
+from swarm.actors.ingress.messages import INGRESS_ACTOR_NAME
 from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.actors.manager.rebalancer import Rebalancer
 from swarm.actors.manager.roles import RoleManager
@@ -68,6 +70,8 @@ def _make_planner_loop(planner: Planner[Any], manager: ManagerContext, term: int
 
 
 LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
+    # Nodes subscribe to this actor as soon as the dispatcher has opened their sessions.
+    LeaderActorDefinition(INGRESS_ACTOR_NAME, lambda manager, term: IngressDistributor(manager), on_wire=True),
     LeaderActorDefinition(
         "dispatcher",
         lambda manager, term: Dispatcher(
@@ -118,9 +122,10 @@ async def run_leader(scope: Scope, manager: ManagerContext, term: int) -> None:
 
 
 def clean_up_leader(manager: ManagerContext) -> None:
-    """Unregister the leader's actors, and clear the quarantine, usage data and leader metrics."""
+    """Unregister the leader's actors, and clear the quarantine, usage data, routed hosts and leader metrics."""
     manager.aside.clear()
     manager.usages.clear()
+    manager.ingress.clear()
     manager.meters.reset_leader_gauges()
     for entry in LEADER_ACTORS:
         if entry.on_wire:

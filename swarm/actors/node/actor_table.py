@@ -31,11 +31,14 @@ from swarm.actors.engine_api.users.endpoint import DockerEndpoint
 from swarm.actors.exec.exec import ExecRelay
 from swarm.actors.identity.renewer import Renewer
 from swarm.actors.images.uploads import UPLOADS_ACTOR_NAME, UploadRelay
+from swarm.actors.ingress.messages import INGRESS_ACTOR_NAME, PROXY_ACTOR_NAME, ProxyReport
+from swarm.actors.ingress.node_proxy import ProxyActor, ProxyDependencies
 from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.actors.node.host_resources import HostResources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor
 from swarm.actors.node.transfer_agent import TRANSFER_AGENT_ACTOR_NAME, prepare_transfer_agent
+from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.actors.tunnel.messages import Underlay
 from swarm.actors.tunnel.tunnel import TunnelActor
 from swarm.actors.volumes.node_directories import NodeDirectories, make_node_directories
@@ -78,6 +81,8 @@ class NodeActorDependencies:
     executors: ExecutorRegistry
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
     low_disks: LowDiskReport = field(factory=LowDiskReport, kw_only=True)
+    proxy: ProxyReport = field(factory=ProxyReport, kw_only=True)
+    hidden_ports: HiddenPortStatus = field(factory=HiddenPortStatus, kw_only=True)
     directories: NodeDirectories | None = field(init=False)
 
     @directories.default
@@ -149,6 +154,22 @@ def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:
     return DiskMonitor(measure_disks, dependencies.low_disks, dependencies.refresh_description)
 
 
+def _make_proxy_actor(dependencies: NodeActorDependencies) -> ProxyActor:
+    node = dependencies.node
+    return ProxyActor(
+        ProxyDependencies(
+            make_proxy=partial(node.ports.make_proxy, node.file, node.state),
+            has_proxy=partial(node.ports.has_proxy, node.file, node.state),
+            get_assignment=lambda: dependencies.front.proxy_assignment,
+            find_leader=partial(dependencies.managers.find_leader_actor, INGRESS_ACTOR_NAME),
+            mesh=dependencies.hidden_ports,
+            report=dependencies.proxy,
+            refresh_description=dependencies.refresh_description,
+            entropy=node.entropy,
+        )
+    )
+
+
 def _make_docker_endpoint(dependencies: NodeActorDependencies) -> DockerEndpoint:
     return DockerEndpoint(dependencies.node, dependencies.machine.docker, dependencies.front.get_manager_context)
 
@@ -189,7 +210,7 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         node.node_id,
         node.file.hostname,
         dependencies.executors.usable,
-        lambda: _build_base_description(node, dependencies.underlay, plane, dependencies.low_disks),
+        lambda: _build_base_description(node, dependencies.underlay, plane, dependencies.low_disks, dependencies.proxy),
         node.ports.make_name_server(),
         node.ports.resolve_address,
         node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
@@ -198,6 +219,7 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         node.pollers,
         None if drivers is None else lambda changed: CsiMounter(drivers, dependencies.managers, changed),
         start_gate=dependencies.directories,
+        hidden_ports=dependencies.hidden_ports,
     )
     record = node.ports.open_task_store(node.state)  # shared by every instance of the agent
     files = node.ports.open_task_files(node.file, node.state)
@@ -226,6 +248,8 @@ NODE_ACTORS = (
     NodeActorEntry("renewer", make_simple_opener(_make_renewer)),
     # The agent puts the tunnel keys in the node description, and its networks send through the tunnels.
     NodeActorEntry("tunnel", _prepare_tunnel_actor),
+    # A proxy that has exited is restarted without waiting for the agent or for a manager.
+    NodeActorEntry(PROXY_ACTOR_NAME, make_simple_opener(_make_proxy_actor)),
     # Monitoring and Docker clients can follow the startup's progress.
     NodeActorEntry("metrics", make_simple_opener(_make_metrics)),
     NodeActorEntry("web", _prepare_web_actor),
@@ -259,7 +283,7 @@ async def start_actors(scope: Scope, dependencies: NodeActorDependencies) -> Non
 
 
 def _build_base_description(
-    node: NodeContext, underlay: Underlay, data_plane: DataPlane | None, low_disks: LowDiskReport
+    node: NodeContext, underlay: Underlay, data_plane: DataPlane | None, low_disks: LowDiskReport, proxy: ProxyReport
 ) -> NodeDescription:
     """Build the part of the node description that does not depend on the executors."""
     generic = parse_resources(",".join(node.file.generic)) if node.file.generic else ()
@@ -274,6 +298,9 @@ def _build_base_description(
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
         low_disks=low_disks.disks,
+        proxy_error=proxy.error,
+        refused_certificates=proxy.refused_certificates,
+        has_outdated_proxy=proxy.is_outdated,
         refused_ports=() if data_plane is None else _format_refused_ports(data_plane.get_unavailable_ports()),
     )
     if underlay.why_not:

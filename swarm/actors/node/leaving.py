@@ -16,6 +16,7 @@ from attrs import evolve, frozen
 
 from swarm.actors.agent.messages import AgentStatus, GetAgentStatus, LeaveSession, RemoveAllTasks, StayInCluster
 from swarm.actors.context import NodeContext
+from swarm.actors.ingress.messages import PROXY_ACTOR_NAME, RemoveProxy
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import LeaveTunnels
@@ -79,6 +80,7 @@ class LeaveOperation:
             self.sink.fail(error)
             await self._abort_leave()
             return
+        await self._remove_proxy()
         self.sink.offer(
             LeaveProgress(f"left the cluster; the state directory {self.node.state.root} is being erased", done=True)
         )
@@ -100,6 +102,14 @@ class LeaveOperation:
         if "tunnel" in self.actors:
             with suppress(SwarmError):  # A leftover tunnel is harmless, since it leads nowhere.
                 await self.actors["tunnel"].ask(LeaveTunnels(), timeout_s=REQUEST_TIMEOUT_S)
+
+    async def _remove_proxy(self) -> None:
+        """Stop the proxy and delete its keys. This comes last, because the leave can no longer fail and be undone."""
+        try:
+            await self.actors[PROXY_ACTOR_NAME].ask(RemoveProxy(), timeout_s=REQUEST_TIMEOUT_S)
+        except SwarmError as error:
+            text = f"could not stop the proxy ({error.text}); reboot this host to end it and to erase its keys"
+            self.sink.offer(LeaveProgress(text))
 
     async def _abort_leave(self) -> None:
         try:

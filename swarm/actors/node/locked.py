@@ -3,7 +3,7 @@
 The key of the manager's certificate is encrypted too, since anyone who has it can act as a manager. So no agent runs
 either: tasks keep running unsupervised, and the other nodes see this one as unreachable. The local sockets still serve
 `swarm status`, `swarm unlock`, `swarm stop` and `docker swarm unlock`. Health checks are answered there and on the
-node's HTTP port.
+node's HTTP port. An ingress node's proxy keeps its routes, and is restarted if it exits.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from swarm.actors.context import NodeConfig, NodePorts
 from swarm.actors.engine_api.cluster.answers import wrap_json_handler
 from swarm.actors.engine_api.engine_api import choose_host_socket
 from swarm.actors.engine_api.refusals import prefix_docker_error, to_http_rejection
+from swarm.actors.ingress.node_proxy import keep_proxy_running
 from swarm.actors.node.fallback import FallbackHandler, build_inactive_swarm_info, serve_fallback, wait_for_any
 from swarm.actors.node.host_resources import HostResources
 from swarm.actors.node.locked_notice import send_locked_notices
@@ -179,6 +180,8 @@ async def wait_for_unlock(
     )
     async with serve_fallback(ports, resources, locked), trio.open_nursery() as nursery:
         on_listening()
+        if ports.has_proxy(node, state):
+            nursery.start_soon(keep_proxy_running, ports.make_proxy(node, state))
         if roots := state.roots():
             nursery.start_soon(send_locked_notices, node, roots, ports)
         file = node if config.http is None else evolve(node, http=config.http)

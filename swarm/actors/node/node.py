@@ -19,11 +19,13 @@ from swarm.actors.agent.messages import (
     AgentStatus,
     CloneDetected,
     GetAgentStatus,
+    NodeRemoved,
     RefreshDescription,
     SessionUpdate,
 )
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewCertificateNow, TrustRoots
+from swarm.actors.ingress.messages import PROXY_ACTOR_NAME, ProxyAssignment, ProxyAssignmentChanged
 from swarm.actors.manager.handle import ManagerHandle
 from swarm.actors.node.leaving import LeaveOperation
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
@@ -104,6 +106,7 @@ class NodeActor(Actor):
         """The last certificate requirement from the managers that was sent to the renewer."""
         self._is_manager_by_record = False
         """Whether the latest record from the managers gives manager as both this node's actual role and its desired role."""
+        self.proxy_assignment = ProxyAssignment()
         self.kept_log = ""
         """The reason that this node still has a Raft log even though it is not a manager, or an empty string if that is
         not the case.
@@ -131,11 +134,22 @@ class NodeActor(Actor):
             self._facts.set(removed=False)
         self._notify_change()
         self.offer("tunnel", TunnelKeySettings(message.node.tunnel_generation, message.tunnel_key_expiry_s))
+        self._assign_proxy(ProxyAssignment(message.serves_routes, message.session_id))
         addresses = tuple(manager.address for manager in message.managers)
         if addresses:
             file = self._node.file
             former = select_former_managers((*file.managers, *file.former_managers), addresses)
             self._node.save_best_effort(evolve(file, managers=addresses, former_managers=former))
+
+    @handles(NodeRemoved)
+    def handle_node_removed(self, message: NodeRemoved, turn: Turn[None]) -> None:
+        """Stop the proxy and delete its keys. Its routes and access rules would never be updated again."""
+        self._assign_proxy(ProxyAssignment(serves_routes=False))
+
+    def _assign_proxy(self, assignment: ProxyAssignment) -> None:
+        if assignment != self.proxy_assignment:
+            self.proxy_assignment = assignment
+            self.offer(PROXY_ACTOR_NAME, ProxyAssignmentChanged())
 
     @handles(CloneDetected)
     def handle_clone_detected(self, message: CloneDetected, turn: Turn[None]) -> None:
@@ -143,6 +157,7 @@ class NodeActor(Actor):
         vote twice.
         """
         self._facts.set(is_copy=True)
+        self._assign_proxy(ProxyAssignment(serves_routes=False))
 
     def _request_renewal(self, required: RenewCertificateNow, roots: bytes) -> None:
         """Update this node's credentials through the renewer if they lack the given root certificates or do not match

@@ -25,6 +25,7 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy, SystemEntropy
+from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.arp import probe_gateways
 from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.network.engine_net import dial_engine, dial_plugin, get_engine_group, strip_own_docker_host
@@ -224,6 +225,16 @@ class SystemPorts:
         plane = HostDataPlane()
         await plane.check_support()
         return plane
+
+    def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
+        """Return False, since no daemon starts a proxy yet."""
+        return False
+
+    def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
+        """Return a proxy that never starts."""
+        from swarm.testing.doubles.proxy import MemoryProxy
+
+        return MemoryProxy(start_error="this version of swarm cannot run HAProxy")
 
     def make_name_server(self) -> NameServer:
         """Create a DNS server that listens on the networks' gateway addresses."""

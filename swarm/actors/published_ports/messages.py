@@ -2,11 +2,30 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from collections.abc import Callable
+
+from attrs import define, frozen
 
 from swarm.plan.published_ports.elements import NftMapContent
 from swarm.plan.published_ports.entries import MeshChange
 from swarm.runtime import Message, Request
+
+
+@define
+class HiddenPortStatus:
+    """The status of the routes' hidden ports on this node. The `mesh` actor writes it, and the `proxy` actor reads it."""
+
+    ready: frozenset[int] = frozenset()
+    """The hidden ports that this node's tables or relay handle, including those without a task."""
+    empty: frozenset[int] = frozenset()
+    """The hidden ports that have had no task for ten seconds."""
+    on_change: Callable[[], None] = lambda: None
+
+    def update(self, ready: frozenset[int], empty: frozenset[int]) -> None:
+        """Replace the status, and notify the reader if it has changed."""
+        if (ready, empty) != (self.ready, self.empty):
+            self.ready, self.empty = ready, empty
+            self.on_change()
 
 
 @frozen

@@ -29,6 +29,7 @@ from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.memory_log import MemoryLogStore
+from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.doubles.tunnels import MemoryTunnels
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
@@ -132,6 +133,7 @@ class SimMachine:
     """The free space that the host measures on its disks."""
     post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
     """The receiver of the host's requests to webhooks."""
+    proxy: MemoryProxy = field(factory=MemoryProxy, kw_only=True)
     on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
     """A callback that runs after a power loss has killed the host's tasks."""
 
@@ -173,6 +175,7 @@ class SimMachine:
     def power_off(self) -> None:
         """Simulate a power loss: kill all tasks and drop the state that exists only in the kernel."""
         self.tasks.power_off()
+        self.proxy.power_off()
         self.on_power_off()
         if self.tunnels is not None:
             self.tunnels.power_off()

@@ -26,6 +26,7 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
+from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.pings import NO_ANSWER_MESSAGE
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.node_file import NodeFile
@@ -38,6 +39,7 @@ from swarm.ports.system.own_usage import DaemonUsage
 from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.ports.wireguard import TunnelDevices
+from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
 from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskStore
@@ -45,7 +47,7 @@ from swarm.testing.sim.docker_socket import SimDockerSocket
 from swarm.testing.sim.executor import SimBalancingExecutor, SimExecutor, SimNetworkedExecutor, SimSharingExecutor
 from swarm.testing.sim.images import SharingExecutor
 from swarm.testing.sim.machine import MANAGER_PORT, SimMachine, WireLevel, simulated_executors
-from swarm.testing.sim.net import DaemonIncarnation, SimNetwork, listen_local_simulated
+from swarm.testing.sim.net import DaemonIncarnation, SimNetwork, listen_local_simulated, make_revocable_method
 from swarm.testing.sim.streams import SimStreams
 from swarm.testing.sim.virtual_time import call_at
 from swarm.transfer.service import TransferService
@@ -69,6 +71,23 @@ class SimNameServer:
         finally:
             if self._answering.get(place.gateway) is names:
                 del self._answering[place.gateway]
+
+
+class SimProxy:
+    """A simulated `ports.ingress.proxy.Proxy` for one daemon incarnation."""
+
+    restore = make_revocable_method(MemoryProxy.restore)
+    apply = make_revocable_method(MemoryProxy.apply)
+    wait_for_exit = make_revocable_method(MemoryProxy.wait_for_exit)
+    read_counters = make_revocable_method(MemoryProxy.read_counters)
+    stop = make_revocable_method(MemoryProxy.stop)
+
+    def __init__(self, machine: SimMachine, life: DaemonIncarnation) -> None:
+        self._life = life
+        self._inner = machine.proxy
+
+    def is_binary_replaced(self) -> bool:
+        return self._inner.is_binary_replaced()
 
 
 class SimPorts:
@@ -174,6 +193,12 @@ class SimPorts:
     async def open_data_plane(self, file: NodeFile) -> DataPlane:
         await trio.lowlevel.checkpoint()
         return self.machine.plane
+
+    def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
+        return self.machine.proxy.files is not None
+
+    def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
+        return SimProxy(self.machine, self.life)
 
     def make_name_server(self) -> NameServer:
         return SimNameServer(self.machine)

@@ -67,6 +67,8 @@ class SessionChanged:
     """
     measures: tuple[UsageSamplingTarget, ...] = ()
     """The services whose tasks the node must sample and report with `ReportUsage`."""
+    serves_routes: bool | None = None
+    """Whether the cluster has routes and this is an ingress node. Older managers leave this field None."""
 
 
 @frozen

@@ -230,6 +230,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside
+    ingress.confirm ingress.follow
     one-off.create one-off.lease
 """.split())  # noqa: SIM905  # fmt: skip
 """The tags of messages between daemons. Such a message is audited only if it is denied because of the sender's role."""

@@ -1,0 +1,56 @@
+"""Builds the entries that ingress nodes receive from the store, and finds the hosts that a store event affects. Pure."""
+
+from __future__ import annotations
+
+from swarm.model.certificates import HostCertificate, to_wildcard
+from swarm.model.changes import Kind
+from swarm.model.events import Event
+from swarm.model.objects import Service
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.proxy_state import ProxySettings, ServerCertificate
+from swarm.plan.ingress.sites import build_site
+from swarm.plan.ingress.updates import RoutedHost
+
+WATCHED_KINDS = frozenset({Kind.CLUSTER, Kind.NODE, Kind.SERVICE, Kind.CERTIFICATE, Kind.ACME_ACCOUNT})
+"""The kinds of objects that determine what the ingress nodes receive, and which nodes those are."""
+
+
+def build_routed_host(view: StoreView, host: str) -> RoutedHost | None:
+    """Return a host's entry, or None if it has no route. A key is included only while a route with TLS needs it."""
+    site = build_site(view, host)
+    if site is None:
+        return None
+    stored = view.certificates.find_covering(host) if site.has_tls else None
+    return RoutedHost(site, None if stored is None else ServerCertificate(stored.host, stored.chain, stored.key))
+
+
+def build_proxy_settings(view: StoreView) -> ProxySettings:
+    """Return the settings of all proxies. Of the ACME account, they contain only the thumbprint."""
+    if view.cluster is None:
+        return ProxySettings()
+    settings = view.cluster.settings.ingress
+    account = view.certificates.get_account(settings.acme_url)
+    return ProxySettings(
+        http_port=settings.http_port,
+        https_port=settings.https_port,
+        trusted_proxies=settings.trusted_proxies,
+        has_access_log=settings.has_access_log,
+        thumbprint="" if account is None else account.thumbprint,
+    )
+
+
+def list_affected_hosts(view: StoreView, event: Event) -> list[str]:
+    """Return the hosts whose entries the event may have changed. A host may be listed more than once."""
+    changed = event.object
+    if isinstance(changed, HostCertificate):
+        if not changed.host.startswith("*."):
+            return [changed.host]
+        return [host for host in view.routes.list_hosts() if to_wildcard(host) == changed.host]
+    if isinstance(changed, Service) and event.alters(Service, _get_site_inputs):
+        services = [each for each in (event.before, event.after) if isinstance(each, Service)]
+        return [route.host for service in services for route in service.spec.routes]
+    return []
+
+
+def _get_site_inputs(service: Service) -> object:
+    return service.spec.name, service.spec.routes, service.route_ranks
