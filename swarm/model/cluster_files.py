@@ -1,11 +1,13 @@
-"""Defines the stored object for secrets and configs, and its store keys."""
+"""Defines the stored object for secrets and configs, its store keys, and the ways in which a spec uses it."""
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from collections.abc import Callable
+
+from attrs import evolve, field, frozen
 
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
-from swarm.model.specs import FileReference, Labels
+from swarm.model.specs import FileReference, Labels, Route, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 
@@ -53,3 +55,24 @@ def make_name_key(kind: FileKind, name: str) -> str:
 def make_reference_key(reference: FileReference) -> str:
     """Return the store key of the secret or config version that a task references."""
     return make_file_key(reference.kind, reference.name, reference.number)
+
+
+def make_auth_reference(route: Route) -> FileReference:
+    """Return a reference to the secret with the logins of a route that has `auth`."""
+    return FileReference(FileKind.SECRET, route.auth, route.auth_number)
+
+
+def list_used_files(spec: ServiceSpec) -> tuple[FileReference, ...]:
+    """Return the secrets and configs that the service's tasks receive, followed by the `auth` secrets of its routes."""
+    if not spec.routes:
+        return spec.task.files
+    return (*spec.task.files, *dict.fromkeys(make_auth_reference(route) for route in spec.routes if route.auth))
+
+
+def replace_file_versions(spec: ServiceSpec, choose: Callable[[FileReference], FileReference]) -> ServiceSpec:
+    """Return the spec with each reference of `list_used_files` at the version that `choose` returns for it."""
+    routes = [
+        evolve(route, auth_number=choose(make_auth_reference(route)).number) if route.auth else route
+        for route in spec.routes
+    ]
+    return evolve(spec, task=evolve(spec.task, files=tuple(map(choose, spec.task.files))), routes=tuple(routes))

@@ -11,6 +11,7 @@ from enum import IntEnum, StrEnum
 
 from attrs import field, frozen
 
+from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
 from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
@@ -90,7 +91,7 @@ class StackPart:
 
     def list_file_versions(self) -> list[FileReference]:
         """Return the specific versions of secrets and configs that this part refers to."""
-        uses = [use for spec in self.content.services for use in spec.task.files]
+        uses = [use for spec in self.content.services for use in list_used_files(spec)]
         uses += [FileReference(file.kind, file.name, file.number) for file in self.content.files]
         return [use for use in uses if use.number != LATEST_FILE_NUMBER]
 

@@ -23,6 +23,7 @@ from itertools import pairwise
 from attrs import define, field, frozen
 
 from swarm.model.changes import Change, Delete, Kind
+from swarm.model.cluster_files import list_used_files
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task, make_name_key
@@ -120,7 +121,7 @@ class Reaper:
             case Node() as node if after is None or node.status.state is NodeState.DOWN:
                 return (make_node_key(node.id),)
             case Revision() as revision if after is None:
-                return [_make_file_key(use.kind, use.name) for use in revision.spec.task.files]
+                return [_make_file_key(use.kind, use.name) for use in list_used_files(revision.spec)]
             case StackPart() as part if after is None:
                 return [_make_file_key(use.kind, use.name) for use in part.list_file_versions()]
             case ClusterFile() as file if after is not None:

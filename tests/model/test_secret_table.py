@@ -107,10 +107,10 @@ def test_rollback_target_version_is_protected_until_the_update_ends(
         assert refusal.text == "version 2 of secret key is used by service web until the service's update finishes"
     else:
         assert refusal is None
-        assert [it.text for it in find_missing_references(store, store.revision("s", 1).spec.task)] == [
+        assert [it.text for it in find_missing_references(store, store.revision("s", 1).spec)] == [
             "version 2 of secret key"
         ]
-        assert not find_missing_references(store, store.service("s").spec.task)
+        assert not find_missing_references(store, store.service("s").spec)
 
 
 def test_transaction_must_delete_a_service_before_its_secret(store: Store) -> None:

@@ -198,7 +198,7 @@ def check_files(store: Store, twin: ReferenceStore) -> None:
             it.id for it in twin.of(Kind.REVISION) if file.id in list_file_ids(it)
         }
     for revision in twin.of(Kind.REVISION):
-        assert [(it.kind, it.id) for it in find_missing_references(store, revision.spec.task)] == twin.gone(revision)
+        assert [(it.kind, it.id) for it in find_missing_references(store, revision.spec)] == twin.gone(revision)
 
 
 def check_networks(store: Store, twin: ReferenceStore) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator
 
+from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Revision, make_name_key
 from swarm.model.specs import FileReference
@@ -120,7 +121,7 @@ class FileTable:
                     del self._retained[key]
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
-        uses = [(make_name_key(use.kind, use.name), use.number) for use in revision.spec.task.files]
+        uses = [(make_name_key(use.kind, use.name), use.number) for use in list_used_files(revision.spec)]
         for key, number in dict.fromkeys(uses):  # a spec may use one version twice
             update_consumer_index(self._consumers.setdefault(key, {}), [number], revision, is_stored=is_stored)
             if not self._consumers[key]:

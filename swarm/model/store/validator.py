@@ -28,6 +28,7 @@ from swarm.model.changes import (
     TransactionRefusal,
     Update,
 )
+from swarm.model.cluster_files import list_used_files
 from swarm.model.failures import TaskFailure
 from swarm.model.ids import ServiceId, Version
 from swarm.model.objects import (
@@ -303,7 +304,7 @@ class TransactionValidator:
         return (0 if use is None else use.tasks) + self._revision_task_deltas.get(revision.id, 0)
 
     def _check_references(self, revision: Revision) -> None:
-        for reference in list_references(revision.spec.task):
+        for reference in list_references(revision.spec):
             if self._find_object(reference.kind, reference.id) is None:
                 text = f"{reference.text} does not exist, but service {revision.spec.name} needs it"
                 raise _make_refusal_error(RefusalCode.NOT_FOUND, reference.kind, reference.id, text)
@@ -322,7 +323,7 @@ class TransactionValidator:
             revision = cast("Revision | None", self._find_object(Kind.REVISION, candidate.id))
             if revision is None or revision.version <= file.version:
                 continue
-            if any(make_name_key(use.kind, use.name) == name for use in revision.spec.task.files):
+            if any(make_name_key(use.kind, use.name) == name for use in list_used_files(revision.spec)):
                 raise TransactionRefusedError(
                     make_stale_refusal(Kind.REVISION, revision.id, file.version, revision.version)
                 )
@@ -337,7 +338,7 @@ class TransactionValidator:
             if service is None or not service.can_create_tasks(revision.number):
                 continue
             current_revision = cast("Revision | None", self._find_object(Kind.REVISION, revision.id))
-            references = [] if current_revision is None else list_references(current_revision.spec.task)
+            references = [] if current_revision is None else list_references(current_revision.spec)
             object_label = next(
                 (reference.text for reference in references if (reference.kind, reference.id) == (kind, id)), ""
             )

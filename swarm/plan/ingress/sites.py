@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from itertools import groupby
 
-from swarm.model.specs import FileReference, Route
-from swarm.model.states import FileKind
+from swarm.model.cluster_files import make_auth_reference
+from swarm.model.specs import Route
 from swarm.model.store.route_table import RouteUse
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.logins import hash_logins
@@ -78,8 +78,8 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
 def _intersect_logins(view: StoreView, routes: Sequence[Route]) -> tuple[str, ...] | None:
     """Return the digests of the logins that every `auth` secret has, or None if no route has one."""
     accepted = []
-    for name, number in {(route.auth, route.auth_number) for route in routes if route.auth}:
-        secret = view.files.resolve_reference(FileReference(FileKind.SECRET, name, number=number))
+    for reference in {make_auth_reference(route) for route in routes if route.auth}:
+        secret = view.files.resolve_reference(reference)
         accepted.append(set() if secret is None else set(hash_logins(secret.data)))
     return tuple(sorted(set.intersection(*accepted))) if accepted else None
 

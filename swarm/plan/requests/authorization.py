@@ -10,10 +10,11 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.cluster_files import list_used_files
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
-from swarm.model.specs import ServiceSpec, TaskSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Stack
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
@@ -114,8 +115,8 @@ def _authorize_file_content_change(view: StoreView, user: User, file: ClusterFil
     if newest is None or (newest.data, newest.template, newest.driver) == (file.data, file.template, file.driver):
         return
 
-    def uses_file(task: TaskSpec) -> bool:
-        return any(make_name_key(use.kind, use.name) == key for use in task.files)
+    def uses_file(spec: ServiceSpec) -> bool:
+        return any(make_name_key(use.kind, use.name) == key for use in list_used_files(spec))
 
     action = f"change {file.kind.value} {file.name}, because service"
     for service in find_current_consumers(view, view.files.find_name_consumers(file.kind, file.name), uses_file):

@@ -10,16 +10,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.objects import Revision, Service
-from swarm.model.specs import TaskSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 
 
 def find_current_consumers(
-    view: StoreView, revisions: Iterable[Revision], uses: Callable[[TaskSpec], bool]
+    view: StoreView, revisions: Iterable[Revision], uses: Callable[[ServiceSpec], bool]
 ) -> list[Service]:
     """Return the services whose current spec uses the object, sorted by name."""
     services = [view.service(revision.service_id) for revision in revisions]
-    consumers = {service.id: service for service in services if service is not None and uses(service.spec.task)}
+    consumers = {service.id: service for service in services if service is not None and uses(service.spec)}
     return sorted(consumers.values(), key=lambda service: service.spec.name)
 
 

@@ -415,7 +415,7 @@ def _find_consumers(view: StoreView, network: Network) -> list[Service]:
     """Return the services whose current spec uses the network, sorted by name."""
     revisions = view.networks.get_consumers(network.name)
     return find_current_consumers(
-        view, revisions, lambda task: any(_refers_to_network(use, network) for use in task.networks)
+        view, revisions, lambda spec: any(_refers_to_network(use, network) for use in spec.task.networks)
     )
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from attrs import evolve
 
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.cluster_files import list_used_files, make_auth_reference, replace_file_versions
 from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import FileNumber, Instant, NodeId
@@ -23,6 +24,7 @@ from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
+from swarm.plan.ingress.logins import check_login_secret
 from swarm.plan.requests.in_use import (
     find_current_consumers,
     find_potential_consumers,
@@ -114,13 +116,17 @@ def _revise_consumer(view: StoreView, service: Service, file: ClusterFile, autho
         same = not _refers_to(reference, file.kind, file.name) or _refers_to_same_content(view, reference, file)
         return reference if same else evolve(reference, number=file.number)
 
-    before = service.spec.task
-    after = evolve(before, files=tuple([update_use(reference) for reference in before.files]))
+    before, after = service.spec, replace_file_versions(service.spec, update_use)
+    is_mounted = any(_refers_to(use, file.kind, file.name) for use in before.task.files)
     # A halted update gets a new revision even if the spec is unchanged, so that it resumes.
-    if after == before and not _is_updating(service, PAUSED_UPDATE_STATES):
+    if after == before and not (is_mounted and _is_updating(service, PAUSED_UPDATE_STATES)):
         return ()
-    note = ", ".join(describe_file_changes(before, after)) or f"{file.kind.value} {file.name} again"
-    return revise_service(view, service, evolve(service.spec, task=after), now, author=author, note=note)
+    changes = [*describe_file_changes(before.task, after.task)]
+    if after.routes != before.routes:
+        check_login_secret(file, before.name)
+        changes.append(f"logins from version {file.number} of secret {file.name}")
+    note = ", ".join(changes) or f"{file.kind.value} {file.name} again"
+    return revise_service(view, service, after, now, author=author, note=note)
 
 
 def build_update_reply(view: StoreView, request: UpdateFileParameters, transaction: Transaction) -> UpdateFileResult:
@@ -156,10 +162,16 @@ def remove_files(view: StoreView, kind: FileKind, names: Iterable[str]) -> Trans
 
 def _find_file_removal_blockers(view: StoreView, kind: FileKind, name: str) -> Iterator[tuple[str, str]]:
     """Yield a (reason, hint) pair for each reason why the secret or config cannot be removed."""
-    consumers = [service.spec.name for service in _find_consumers(view, kind, name)]
-    return find_removal_blockers(
-        kind.value, name, consumers, find_potential_consumers(view, view.files.find_name_consumers(kind, name))
-    )
+    specs = [service.spec for service in _find_consumers(view, kind, name)]
+    mounting = [spec.name for spec in specs if any(_refers_to(use, kind, name) for use in spec.task.files)]
+    routing = [spec.name for spec in specs if spec.name not in mounting]
+    potential = find_potential_consumers(view, view.files.find_name_consumers(kind, name))
+    yield from find_removal_blockers(kind.value, name, mounting, [it for it in potential if it not in routing])
+    for service in routing:
+        yield (
+            f"secret {name} has the logins for a route of service {service}",
+            f"remove `auth` from the routes of {service}",
+        )
 
 
 def _measure_metadata(file: ClusterFile) -> MetadataSize:
@@ -202,22 +214,25 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
     The latest version is used if the spec names no version. A job always gets the latest version.
 
     Raises NOT_FOUND listing all missing secrets and configs. `subject` is the subject of that error message, and
-    defaults to the service.
+    defaults to the service. Raises INVALID if a route's `auth` secret has no usable logins.
     """
-    if not spec.task.files:
+    if not list_used_files(spec):
         return spec
-    pinned: list[FileReference] = []
+    pinned: dict[FileReference, FileReference] = {}
     missing: list[FileReference] = []
-    for use in spec.task.files:
+    for use in list_used_files(spec):
         is_newest = use.number == LATEST_FILE_NUMBER or is_job(spec)
         file = view.files.get_latest(use.kind, use.name) if is_newest else view.files.resolve_reference(use)
         if file is None:
             missing.append(use)
         else:
-            pinned.append(evolve(use, number=file.number))
+            pinned[use] = evolve(use, number=file.number)
     if missing:
         raise _make_missing_files_error(view, spec, subject or f"service {spec.name}", missing)
-    return evolve(spec, task=evolve(spec.task, files=tuple(pinned)))
+    for use in dict.fromkeys(pinned[make_auth_reference(route)] for route in spec.routes if route.auth):
+        if secret := view.files.resolve_reference(use):
+            check_login_secret(secret, spec.name)
+    return replace_file_versions(spec, pinned.__getitem__)
 
 
 def _make_missing_files_error(
@@ -229,6 +244,8 @@ def _make_missing_files_error(
         file_label = f"{use.kind.value} {use.name}"
         if view.files.get_latest(use.kind, use.name) is None:
             missing_files[file_label] = f"swarm {use.kind.value} create {use.name} FILE"
+        elif use not in spec.task.files:
+            missing_files[f"version {use.number} of {file_label}"] = f"add the route to service {spec.name} again"
         else:
             missing_files[f"version {use.number} of {file_label}"] = (
                 f"swarm svc update {spec.name} --{use.kind.value}-add {use.name}"
@@ -244,7 +261,9 @@ def build_version_guards(view: StoreView, spec: ServiceSpec) -> Transaction:
     creates and deletes the next version number, which fails if that number is taken. Without this guard, a service
     created concurrently with a secret rotation would keep the old content.
     """
-    unpinned = {make_name_key(use.kind, use.name): use for use in spec.task.files if use.number == LATEST_FILE_NUMBER}
+    unpinned = {
+        make_name_key(use.kind, use.name): use for use in list_used_files(spec) if use.number == LATEST_FILE_NUMBER
+    }
     claims = [
         ClusterFile(use.kind, use.name, view.files.compute_next_number(use.kind, use.name), b"")
         for use in unpinned.values()
@@ -257,7 +276,7 @@ def _find_consumers(view: StoreView, kind: FileKind, name: str) -> list[Service]
     return find_current_consumers(
         view,
         view.files.find_name_consumers(kind, name),
-        lambda task: any(_refers_to(use, kind, name) for use in task.files),
+        lambda spec: any(_refers_to(use, kind, name) for use in list_used_files(spec)),
     )
 
 
@@ -305,7 +324,7 @@ def build_file_view(view: StoreView, kind: FileKind, name: str) -> FileView:
             is_updating=_is_updating(service, (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)),
         )
         for service in _find_consumers(view, kind, name)
-        for use in service.spec.task.files
+        for use in list_used_files(service.spec)
         if _refers_to(use, kind, name)
     )
     return FileView(

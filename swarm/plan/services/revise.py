@@ -182,6 +182,6 @@ def can_roll_back(view: StoreView, service: Service) -> bool:
     if status is None or status.state is not UpdateState.PAUSED or previous is None:
         return False
     before = view.revision(service.id, previous)
-    if before is None or find_missing_references(view, before.spec.task):
+    if before is None or find_missing_references(view, before.spec):
         return False
     return find_newly_unprotected_volume(view, service.id, build_rollback_spec(view, service, before)) is None

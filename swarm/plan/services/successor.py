@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.model.changes import Advance, Change, Create
 from swarm.model.ids import Instant, RevisionNumber, TaskId
@@ -115,7 +115,7 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     if ctx.is_job or not is_blocked or ctx.is_clean(task):
         return ctx.service.revision
     # The old revision must not use a secret that was removed, or bring back an option that an admin has taken away.
-    if find_missing_references(ctx.view, spec.task) or find_revoked_option(ctx.view, ctx.spec, spec):
+    if find_missing_references(ctx.view, evolve(spec, routes=())) or find_revoked_option(ctx.view, ctx.spec, spec):
         return ctx.service.revision
     # The enforcer applies the current constraints to every task, and would reject one that was placed by the old ones.
     is_placed_alike = set(ctx.spec.task.placement.constraints) <= set(spec.task.placement.constraints)

@@ -309,7 +309,7 @@ def _apply_failure_action(
     if action is FailureAction.ROLLBACK and not back:
         previous = ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
-        missing = [] if target is None else find_missing_references(ctx.view, target.spec.task)
+        missing = [] if target is None else find_missing_references(ctx.view, target.spec)
         if target is None or missing:
             failure_text += "; there is no earlier revision to roll back to"
             failure_text += f": {missing[0].text} was removed" if missing else ""

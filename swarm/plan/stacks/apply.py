@@ -10,6 +10,7 @@ from attrs import evolve, field, frozen
 
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.changes import Change, Create, Transaction, Update
+from swarm.model.cluster_files import replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
@@ -173,7 +174,7 @@ def _unpin_outdated_files(view: StoreView, stack: str, spec: ServiceSpec) -> Ser
             else evolve(use, number=LATEST_FILE_NUMBER)
         )
 
-    return evolve(spec, task=evolve(spec.task, files=tuple(map(refresh, spec.task.files))))
+    return replace_file_versions(spec, refresh)
 
 
 def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Service | None) -> Change:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, is_id
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Revision
@@ -121,7 +122,7 @@ def _describe_stack(view: StoreView, name: str) -> StackDeclaration:
     """Return the stack's services, and those of its networks, secrets and configs that they use."""
     specs = [service.spec for service in view.stacks.list_services(name)]
     networks = [view.networks.get_by_name(use.name) for spec in specs for use in spec.task.networks]
-    files = [view.files.get_latest(use.kind, use.name) for spec in specs for use in spec.task.files]
+    files = [view.files.get_latest(use.kind, use.name) for spec in specs for use in list_used_files(spec)]
     own_networks = {it.id: it for it in networks if it is not None and it.labels.get(STACK_LABEL) == name}
     own_files = {it.id: it for it in files if it is not None and it.labels.get(STACK_LABEL) == name}
     return StackDeclaration(

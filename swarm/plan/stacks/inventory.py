@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
+from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import Instant
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service, make_name_key
@@ -99,9 +100,9 @@ def _find_stale_consumers(view: StoreView, file: StackFile) -> list[str]:
     services = find_current_consumers(
         view,
         view.files.find_name_consumers(file.kind, file.name),
-        lambda task: any(
+        lambda spec: any(
             get_file_key(use) == key and not has_same_content(file, view.files.resolve_reference(use))
-            for use in task.files
+            for use in list_used_files(spec)
         ),
     )
     return [service.spec.name for service in services if not is_job(service.spec)]

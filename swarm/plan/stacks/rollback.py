@@ -7,6 +7,7 @@ from itertools import pairwise
 
 from attrs import evolve
 
+from swarm.model.cluster_files import list_used_files, replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
@@ -150,7 +151,7 @@ def _unpin_external_secrets(view: StoreView, stack: str, spec: ServiceSpec) -> S
         is_external = latest is not None and latest.labels.get(STACK_LABEL) != stack
         return evolve(use, number=LATEST_FILE_NUMBER) if is_external else use
 
-    return evolve(spec, task=evolve(spec.task, files=tuple(map(unpin, spec.task.files))))
+    return replace_file_versions(spec, unpin)
 
 
 def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec:
@@ -158,7 +159,7 @@ def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec
     service = view.get_service_by_name(spec.name)
     if service is None:
         return spec
-    current = {get_file_key(use): use for use in service.spec.task.files}
+    current = {get_file_key(use): use for use in list_used_files(service.spec)}
 
     def choose_version(use: FileReference) -> FileReference:
         # Another version number alone would replace the tasks. A job always gets the latest version.
@@ -170,9 +171,7 @@ def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec
         is_same = is_job(spec) or has_same_content(restored, view.files.resolve_reference(now_used))
         return evolve(use, number=now_used.number) if is_same else use
 
-    return strip_operational_state(
-        evolve(spec, task=evolve(spec.task, files=tuple(map(choose_version, spec.task.files))))
-    )
+    return strip_operational_state(replace_file_versions(spec, choose_version))
 
 
 def find_lost_images(view: StoreView, target: Release) -> Iterator[StackProblem]:

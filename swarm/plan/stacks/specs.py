@@ -11,6 +11,7 @@ from collections.abc import Collection
 from attrs import evolve
 
 from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
+from swarm.model.cluster_files import list_used_files, replace_file_versions
 from swarm.model.image import format_image_name, to_familiar_name
 from swarm.model.labels import STACK_IMAGE_LABEL
 from swarm.model.objects import make_name_key
@@ -28,7 +29,8 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
     replace the tasks.
     """
     before, after, labels = stored.task.runtime, desired.task.runtime, desired.labels
-    task = keep_file_versions(desired, stored, stale_files).task
+    desired = keep_file_versions(desired, stored, stale_files)
+    task = desired.task
     if isinstance(before, ContainerSpec) and isinstance(after, ContainerSpec):
         auth, image = after.registry_auth or before.registry_auth, _choose_image(before.image, after.image)
         task = evolve(task, runtime=evolve(after, image=image, registry_auth=auth))
@@ -58,14 +60,14 @@ def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: C
     """
     versions = {
         canonicalize_file_reference(evolve(use, number=LATEST_FILE_NUMBER), stored.task.runtime): use.number
-        for use in stored.task.files
+        for use in reversed(list_used_files(stored))  # if a route uses a mounted secret too, the tasks' version wins
         if get_file_key(use) not in stale_files
     }
-    uses = [
-        evolve(use, number=versions.get(canonicalize_file_reference(use, desired.task.runtime), use.number))
-        for use in desired.task.files
-    ]
-    return evolve(desired, task=evolve(desired.task, files=tuple(uses)))
+
+    def keep_version(use: FileReference) -> FileReference:
+        return evolve(use, number=versions.get(canonicalize_file_reference(use, desired.task.runtime), use.number))
+
+    return replace_file_versions(desired, keep_version)
 
 
 def keep_operational_state(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:

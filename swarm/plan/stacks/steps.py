@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from attrs import evolve
 
+from swarm.model.cluster_files import list_used_files
 from swarm.model.objects import Service, make_name_key, make_network_key
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.rules.spec_changes import describe_spec_changes
@@ -213,7 +214,7 @@ def _describe_change(service: Service, desired: ServiceSpec, stale_files: Contai
     """Describe what changes for a service, or return "" if nothing does. Resuming a halted update counts as a change."""
     stored = service.spec
     changes = describe_spec_changes(stored, keep_operational_state(keep_file_versions(desired, stored), stored))
-    uses = dict.fromkeys((use.kind, use.name) for use in stored.task.files if get_file_key(use) in stale_files)
+    uses = dict.fromkeys((use.kind, use.name) for use in list_used_files(stored) if get_file_key(use) in stale_files)
     changes += [f"content of {kind.value} {name}" for kind, name in uses]
     if not changes and service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES:
         return "continue its update"

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from attrs import define, field
 
+from swarm.model.cluster_files import list_used_files
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
 from swarm.model.labels import STACK_LABEL
@@ -88,7 +89,7 @@ class FileRules:
                 or isinstance(service.spec.mode, ReplicatedJob | GlobalJob)
             ):
                 continue
-            for use in revision.spec.task.files:
+            for use in list_used_files(revision.spec):
                 used = store.files.resolve_reference(use)
                 if (use.kind, use.name) == (file.kind, file.name) and (used is None or used.data != file.data):
                     yield (

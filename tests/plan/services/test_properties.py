@@ -217,7 +217,7 @@ def assert_at_rest(world: World) -> None:
     for count in Counter((task.slot, task.slot or task.node_id) for task in world.tasks()).values():
         assert count <= limit
     assert not any(
-        find_missing_references(world.store, spec.task) for task in world.tasks() if (spec := world.store.spec_of(task))
+        find_missing_references(world.store, spec) for task in world.tasks() if (spec := world.store.spec_of(task))
     )
     for file in world.store.files.all():
         assert world.store.files.get_consumers(file) or file == world.store.files.get_latest(file.kind, file.name)

@@ -28,6 +28,7 @@ from swarm.docker_api.object_index import ObjectIndex, derive_file_id, derive_ne
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
+from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, make_network_key
 from swarm.model.specs import ClusterSettings
@@ -298,7 +299,7 @@ class _FileWriteHandlers(ClusterHandlers):
         users = [
             service.spec.name
             for service in view.services()
-            if any(use.kind is self._kind and use.name == file.name for use in service.spec.task.files)
+            if any(use.kind is self._kind and use.name == file.name for use in list_used_files(service.spec))
         ]
         noun = "services" if len(users) > 1 else "service"
         text = (
