@@ -22,13 +22,14 @@ from swarm.model.specs import (
     ClusterSettings,
     ContainerSpec,
     CsiVolumeSpec,
+    IngressSettings,
     Isolation,
     Mount,
     ProcessSpec,
     ServiceSpec,
     TaskSpec,
 )
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackDeclaration, StackPart
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
@@ -186,8 +187,12 @@ def _uses_newer_bind_option(mount: Mount) -> bool:
 
 
 def compute_spec_version(spec: ServiceSpec) -> int:
-    """Return the lowest protocol version that a node needs in order to support the service's task spec and ports."""
+    """Return the lowest protocol version that a node needs in order to support the service's task spec and ports,
+    including hidden ones.
+    """
     version = compute_task_version(spec.task)
+    if any(route.port for route in spec.routes):
+        return max(version, ROUTES_VERSION)
     if spec.at_most_one:
         return max(version, AT_MOST_ONE_VERSION)
     if any(port.mode is PublishMode.INGRESS for port in spec.ports):
@@ -198,6 +203,8 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
     version = compute_spec_version(spec)
+    if spec.routes:
+        return max(version, ROUTES_VERSION)
     if spec.time_limit_s is not None:
         return max(version, JOB_TIME_LIMIT_VERSION)
     if spec.after or spec.schedule:
@@ -225,6 +232,9 @@ def compute_message_version(message: object) -> int:
         return _compute_manager_version(spec)
     if isinstance(settings, ClusterSettings):
         return _compute_settings_version(settings)
+    if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
+        # Every leader that knows releases understands the rest of a declaration.
+        return ROUTES_VERSION if any(service.routes for service in declaration.services) else FIRST_PROTOCOL_VERSION
     if isinstance(spec, CsiVolumeSpec):
         return CSI_VOLUMES_VERSION
     if hasattr(getattr(message, "wanted", None), "port"):  # an exec request that forwards a port
@@ -244,6 +254,8 @@ def compute_message_version(message: object) -> int:
 
 
 def _compute_settings_version(settings: ClusterSettings) -> int:
+    if settings.ingress != IngressSettings():
+        return ROUTES_VERSION
     if settings.rebalances:
         return REBALANCING_VERSION
     if settings.address_pools:
@@ -331,6 +343,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Stack | Release | StackPart):
                 version = max(version, RELEASES_VERSION)
+            if isinstance(change.object, StackPart) and any(spec.routes for spec in change.object.content.services):
+                version = max(version, ROUTES_VERSION)
             if isinstance(change.object, Revision):
                 version = max(version, _compute_manager_version(change.object.spec))
                 version = max(
