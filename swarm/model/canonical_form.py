@@ -122,6 +122,17 @@ def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
     return spec.task == other.task and spec.ports == other.ports
 
 
+def can_keep_tasks(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
+    """Return True if tasks of `old_spec` need not be replaced for `new_spec`.
+
+    This is `has_equivalent_tasks`, except that the old tasks may serve hidden ports that no route needs anymore.
+    """
+    if old_spec.routes == new_spec.routes:
+        return has_equivalent_tasks(old_spec, new_spec)
+    serves_all_routes = set(list_hidden_ports(new_spec)).issubset(list_hidden_ports(old_spec))
+    return serves_all_routes and has_equivalent_tasks(evolve(old_spec, routes=new_spec.routes), new_spec)
+
+
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def canonicalize_for_running_tasks(spec: ServiceSpec) -> ServiceSpec:
     """Return the canonical spec without the mount options that do not affect a running task.

@@ -59,7 +59,8 @@ class Create:
     network is also refused if its number is taken or its subnet overlaps another. A secret or config that carries a
     store version is refused if a later revision uses its name, because its author has not seen every service that needs
     the new content. Service names are unique regardless of case, and the services' numbers on a network are unique too.
-    There is at most one cluster object.
+    There is at most one cluster object. A revision that carries a store version is refused if a later revision of
+    another service routes one of its hosts. A service is refused if its ports conflict with those that routes need.
     """
 
     object: StoreObject

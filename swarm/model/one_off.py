@@ -71,7 +71,7 @@ def build_one_off_spec(spec: ServiceSpec) -> ServiceSpec:
         runtime = evolve(runtime, health=health, stop_grace_s=grace_s)
     task = evolve(spec.task, runtime=runtime, placement=evolve(spec.task.placement, max_replicas=0))
     mode = Replicated(1) if isinstance(spec.mode, Replicated) else spec.mode
-    return evolve(spec, task=task, mode=mode, ports=(), after=(), schedule=None, autoscale=None)
+    return evolve(spec, task=task, mode=mode, ports=(), routes=(), after=(), schedule=None, autoscale=None)
 
 
 def apply_overrides(spec: ServiceSpec, overrides: OneOffSpec) -> ServiceSpec:

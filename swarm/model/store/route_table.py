@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable
 
 from attrs import frozen
 
@@ -63,16 +63,17 @@ class RouteTable:
         uses = [use for of_service in self._uses.get(host, {}).values() for use in of_service]
         return sorted(uses, key=lambda use: (use.route.path, bool(use.route.share), use.rank, use.service_name))
 
-    def follow_redirects(self, host: str) -> Iterator[str]:
-        """Yield `host`, and then each host that the redirects of any path lead to, directly or indirectly."""
-        seen, pending = {host}, [host]
+    def follow_redirects(self, hosts: Iterable[str]) -> set[str]:
+        """Return these hosts, and each host to which the redirects of any path go from them, directly or indirectly."""
+        seen = set(hosts)
+        pending = [*seen]
         while pending:
             current = pending.pop()
-            yield current
             uses = self.list_uses(current) or self.list_uses(to_wildcard(current))
             targets = {use.route.redirect for use in uses if use.route.redirect} - seen
             seen |= targets
-            pending += sorted(targets)
+            pending += targets
+        return seen
 
     # --- stored revisions ------------------------------------------------------------------------------------------
     def find_overlapping_revisions(self, host: str) -> list[Revision]:

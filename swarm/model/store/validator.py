@@ -48,6 +48,7 @@ from swarm.model.placement.resources import HostPort
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.store.references import list_references
+from swarm.model.store.route_checks import find_proxy_port_conflicts, find_route_port_conflicts, find_unseen_revision
 from swarm.model.store.tables import StoreTables
 from swarm.model.store.task_changes import (
     apply_advance,
@@ -171,10 +172,12 @@ class TransactionValidator:
                 self._claim_service_name(object)
                 self._check_virtual_ip_numbers(object)
                 self._claim_ports(object)
+                self._check_route_ports(object)
             case Cluster():
                 self._check_single_cluster(object)
             case Revision():
                 self._check_references(object)
+                self._check_all_routes_seen(object)
             case Network():
                 self._check_subnet(object)
             case ClusterFile():
@@ -209,6 +212,11 @@ class TransactionValidator:
             if object.spec.ports != before.spec.ports:
                 self._release_ports(before)
                 self._claim_ports(object)
+            if (object.spec.ports or object.spec.routes) and object.spec != before.spec:
+                self._check_route_ports(object)
+        if isinstance(object, Cluster):
+            for text in find_proxy_port_conflicts(self._tables, object.settings.ingress):
+                raise _make_refusal_error(RefusalCode.EXISTS, kind, object.id, text)
         self._record_transition(kind, before, self._stamp_version(object))
 
     def _resolve_delete(self, change: Delete) -> None:
@@ -286,6 +294,18 @@ class TransactionValidator:
 
     def _release_ports(self, service: Service) -> None:
         self._ports.update({(port.protocol.value, port.published): None for port in list_ingress_ports(service.spec)})
+
+    def _check_route_ports(self, service: Service) -> None:
+        # The overlay is not consulted, because no transaction changes the ports or routes of more than one service.
+        for text in find_route_port_conflicts(self._tables, service.id, service.spec):
+            raise _make_refusal_error(RefusalCode.EXISTS, Kind.SERVICE, service.id, text)
+
+    def _check_all_routes_seen(self, revision: Revision) -> None:
+        """Refuse a revision whose routes were checked before another service changed its routes on the same hosts."""
+        if unseen := find_unseen_revision(self._tables, revision):
+            raise TransactionRefusedError(
+                make_stale_refusal(Kind.REVISION, unseen.id, revision.version, unseen.version)
+            )
 
     def _check_new_task(self, task: Task) -> None:
         key = make_revision_key(task.service_id, task.revision)

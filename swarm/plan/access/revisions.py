@@ -53,6 +53,7 @@ def _does_update_affect_tasks(view: StoreView, spec: ServiceSpec, old_spec: Serv
     return (
         new.task != old.task
         or not set(new.ports) <= set(old.ports)
+        or (bool(new.routes) and new.routes != old.routes)
         or not _find_autoscale_probes(new) <= _find_autoscale_probes(old)
         or (new.labels != old.labels and _may_expose_service_labels(view, spec))
     )

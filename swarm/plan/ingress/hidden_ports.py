@@ -15,7 +15,7 @@ of the queue: they are reused only when no other number is free, oldest first.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import chain
 
 from attrs import evolve
@@ -25,7 +25,8 @@ from swarm.model.addresses.published_ports import HIDDEN_FIRST, HIDDEN_LAST
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
-from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.objects import Service
+from swarm.model.published_ports import list_hidden_ports, list_host_ports, list_ingress_ports
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.states import PortProtocol
 from swarm.model.store.view import StoreView
@@ -43,18 +44,13 @@ def assign_hidden_ports(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Se
     service = view.service(id)
     routed = [route for route in spec.routes if route.port]
     numbers = {} if service is None else _inherit_numbers(service.spec, spec, routed)
-    targets = {number: route.port for route, number in numbers.items()}
-    old_targets = {} if service is None else {route.hidden_port: route.port for route in service.spec.routes}
-    by_port = {port: number for number, port in old_targets.items() if targets.get(number, port) == port}
-    free = _iter_free_numbers(view, id, spec)
-    for route in routed:
-        if route in numbers:
-            continue
-        if route.port not in by_port:
-            earlier = _find_earlier_number(view, id, route.port, {*targets, *old_targets})
-            by_port[route.port] = earlier or next(free)
-        numbers[route] = by_port[route.port]
-        targets[numbers[route]] = route.port
+    if unassigned := [route for route in routed if route not in numbers]:
+        inherited = {number: route.port for route, number in numbers.items()}
+        by_port, free = _map_reusable_numbers(view, service, inherited), _iter_free_numbers(view, id, spec)
+        for route in unassigned:
+            if route.port not in by_port:
+                by_port[route.port] = next(free)
+            numbers[route] = by_port[route.port]
     routes = tuple([evolve(route, hidden_port=numbers.get(route, 0)) for route in spec.routes])
     return spec if routes == spec.routes else evolve(spec, routes=routes)
 
@@ -77,13 +73,21 @@ def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collectio
     return numbers
 
 
-def _find_earlier_number(view: StoreView, id: ServiceId, port: int, taken: Collection[int]) -> int:
-    """Return a number that the service's stored revisions have only ever used for `port`, or 0 if there is none."""
-    ports: dict[int, set[int]] = {}
-    for revision in view.revisions_of(id):
-        for route in revision.spec.routes:
-            ports.setdefault(route.hidden_port, set()).add(route.port)
-    return next((number for number in reversed(ports) if ports[number] == {port} and number not in taken), 0)
+def _map_reusable_numbers(view: StoreView, service: Service | None, inherited: Mapping[int, int]) -> dict[int, int]:
+    """Return, by port, a number that goes to that port and no other in the old and new specs and in all running tasks.
+
+    `inherited` maps the numbers that the new spec already has to their ports.
+    """
+    if service is None:
+        return {}
+    running = {task.revision for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
+    specs = [*(revision.spec for revision in view.revisions_of(service.id) if revision.number in running), service.spec]
+    ports = {number: {port} for number, port in inherited.items()}
+    for spec in reversed(specs):
+        for port in list_hidden_ports(spec):
+            ports.setdefault(port.published, set()).add(port.target)
+    # Later entries win, so the numbers of the newest spec take precedence.
+    return {min(targets): number for number, targets in reversed(ports.items()) if len(targets) == 1}
 
 
 def _iter_free_numbers(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Iterator[int]:

@@ -23,11 +23,13 @@ from swarm.model.volumes.replicas import ReplicationPolicy
 from swarm.plan.access.requirements import describe_image_refusal
 from swarm.plan.access.revisions import choose_confinement, find_refused_requirements, find_root_access
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
+from swarm.plan.ingress.conflicts import DepartingRoutes
 from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import describe_quota_excess, find_missing_limits
 from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
+from swarm.plan.requests.routes import admit_routes
 from swarm.plan.requests.transactions import list_older_managers
 
 
@@ -41,8 +43,13 @@ def find_author(view: StoreView, author: NodeId) -> User | None:
     raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
 
 
-def authorize_changes(view: StoreView, transaction: Transaction, author: NodeId) -> Transaction:
-    """Return the transaction with confinement set on each new revision. Raises DENIED if the author may not commit it."""
+def authorize_changes(
+    view: StoreView, transaction: Transaction, author: NodeId, departing_routes: DepartingRoutes = ()
+) -> Transaction:
+    """Return the transaction with confinement set on each new revision, and with its routes admitted.
+
+    Raises DENIED if the author may not commit it, and EXISTS if its routes conflict with those of another service.
+    """
     user = find_author(view, author)
     revisions = [
         change.object for change in transaction if isinstance(change, Create) and isinstance(change.object, Revision)
@@ -60,7 +67,7 @@ def authorize_changes(view: StoreView, transaction: Transaction, author: NodeId)
                 return evolve(change, object=evolve(change.object, spec=specs[id]))
         return change
 
-    return tuple(map(replace_spec, transaction)) if specs else transaction
+    return admit_routes(view, tuple(map(replace_spec, transaction)), user, departing_routes) if specs else transaction
 
 
 def add_quota_guards(view: StoreView, transaction: Transaction, author: NodeId) -> Transaction:

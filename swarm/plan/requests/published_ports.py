@@ -130,7 +130,7 @@ def _find_port_conflicts(view: StoreView, id: ServiceId | None, spec: ServiceSpe
         others = [user for user in view.published.get_host_port_consumers(key) if user != id]
         if others:
             yield f"port {_format_port(key)} is in use on the nodes that run service {_get_service_name(view, others[0])}"
-        if port.protocol is PortProtocol.TCP and port.published in _list_manager_ports(view):
+        if port.protocol is PortProtocol.TCP and port.published in list_manager_ports(view):
             yield f"port {_format_port(key)} is reserved: the managers listen on it"
         if port.protocol is PortProtocol.UDP and port.published in _list_tunnel_ports(view):
             yield f"port {_format_port(key)} is reserved for traffic between nodes"
@@ -150,7 +150,8 @@ def _find_rollback_port_owner(view: StoreView, id: ServiceId | None, key: HostPo
     return None
 
 
-def _list_manager_ports(view: StoreView) -> set[int]:
+def list_manager_ports(view: StoreView) -> set[int]:
+    """Return the TCP ports on which the managers accept cluster connections."""
     return {split_address(node.manager.address)[1] for node in view.nodes() if node.manager and node.manager.address}
 
 

@@ -38,6 +38,7 @@ from swarm.plan.requests.endpoints import check_virtual_ip_capacity
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.networks import resolve_network_names, warn_about_unpublished_ports
 from swarm.plan.requests.published_ports import assign_published_ports
+from swarm.plan.requests.routes import warn_about_routes
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.requests.transactions import make_out_of_date_error
 from swarm.plan.scheduler.filters import find_static_failure
@@ -86,6 +87,7 @@ def check_spec(
         *_warn_about_ignored_preferences(spec),
         *warn_about_unpublished_ports(view, spec),
         *_warn_about_held_ports(view, spec),
+        *warn_about_routes(view, spec),
     )
     return (
         *warnings,

@@ -20,6 +20,7 @@ from swarm.model.versions import LOCKED_MANAGERS_VERSION
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.parameters import RandomBytesSource
 from swarm.plan.requests.published_ports import check_data_path_port
+from swarm.plan.requests.routes import check_ingress_ports
 from swarm.plan.requests.transactions import list_older_managers, make_out_of_date_error
 from swarm.plan.requests.views import UnlockKeyView
 
@@ -47,6 +48,7 @@ def update_settings(
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
     if settings.data_path_port != cluster.settings.data_path_port:
         check_data_path_port(view, settings.data_path_port)
+    check_ingress_ports(view, settings.ingress)
     return (Update(apply_autolock(view, evolve(cluster, settings=settings), entropy)),)
 
 

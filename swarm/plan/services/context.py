@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
-from swarm.model.canonical_form import canonicalize_for_running_tasks, has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks, canonicalize_for_running_tasks
 from swarm.model.changes import Change, Transaction
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
@@ -320,13 +320,11 @@ class ServiceContext:
         # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
         if old_spec is None or old_spec.at_most_one != self.spec.at_most_one:
             return lambda task: False
-        # A task serves the hidden ports of its own revision. One that serves more than the routes need can stay.
+        if can_keep_tasks(old_spec, self.spec):
+            return lambda task: True
+        # A task serves the hidden ports of its own revision, so the exceptions below do not apply to a new one.
         if not set(list_hidden_ports(self.spec)).issubset(list_hidden_ports(old_spec)):
             return lambda task: False
-        if old_spec.routes or self.spec.routes:
-            old_spec = evolve(old_spec, routes=self.spec.routes)
-        if has_equivalent_tasks(old_spec, self.spec):
-            return lambda task: True
         if (old_spec := canonicalize_for_running_tasks(old_spec)).ports == (
             new := canonicalize_for_running_tasks(self.spec)
         ).ports:

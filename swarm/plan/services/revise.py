@@ -1,11 +1,11 @@
 """Builds the transaction that stores a service's new spec as its next revision. Pure; used by the API and by previews.
 
-Some changes do not affect tasks (replicas, labels, update settings). They do not interrupt an update or rollback in
+Some changes do not affect tasks (replicas, labels, update settings, hosts). They do not interrupt an update or rollback in
 progress, which keeps its failure count and its rollback target. Otherwise, scaling a service during a bad update would
 make that update the rollback target.
 
-A paused update stays paused if only the replicas or labels change, because scaling a failing service is not a request
-to resume the update. Any other update request resumes it, even one with an identical spec.
+A paused update stays paused if only the replicas, labels or routes change, because scaling a failing service is not a
+request to resume the update. Any other update request resumes it, even one with an identical spec.
 
 In all other cases an identical spec creates no revision, and a change of registry credentials alone keeps the rollback
 target, because pipelines get rerun and often deploy every night.
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, RevisionNumber
@@ -26,6 +26,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
 from swarm.plan.images.holders import has_cluster_image
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
+from swarm.plan.ingress.rollback import keep_later_route_changes
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
@@ -56,8 +57,10 @@ def revise_service(
         starts_run = does_update_start_run(service.spec, spec, is_dormant=_is_awaiting_manual_run(service))
     if spec == service.spec and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:
         return (Update(evolve(service, updated_at=now)),)
-    same = has_equivalent_tasks(spec, service.spec)
-    only_scaled = spec != service.spec and spec == evolve(service.spec, mode=spec.mode, labels=spec.labels)
+    same = can_keep_tasks(service.spec, spec)
+    only_scaled = same and service.spec != spec == evolve(
+        service.spec, mode=spec.mode, labels=spec.labels, routes=spec.routes
+    )
     stays_halted = only_scaled and state in PAUSED_UPDATE_STATES
     return build_next_revision(
         view,
@@ -101,7 +104,7 @@ def _is_update_unfinished(view: StoreView, service: Service) -> bool:
     if service.update_status is not None:
         return service.update_status.state in (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)
     before = None if service.previous is None else view.revision(service.id, service.previous)
-    return before is not None and not has_equivalent_tasks(before.spec, service.spec)
+    return before is not None and not can_keep_tasks(before.spec, service.spec)
 
 
 def build_next_revision(
@@ -169,11 +172,12 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     """Return the spec to use when rolling back to the revision `target`.
 
     This is the spec of `target`. However, if the service has been scaled since the revision that followed `target`, the
-    current replica count is kept.
+    current replica count is kept. So are the routes that have changed since then.
     """
     begun = view.revision(service.id, RevisionNumber(target.number + 1))
     scaled = begun is not None and begun.spec.mode != service.spec.mode
-    return evolve(target.spec, mode=service.spec.mode) if scaled else target.spec
+    spec = evolve(target.spec, mode=service.spec.mode) if scaled else target.spec
+    return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 
 def can_roll_back(view: StoreView, service: Service) -> bool:

@@ -32,7 +32,10 @@ from swarm.model.states import (
     UpdateState,
 )
 from swarm.model.store.references import find_missing_references
+from swarm.model.store.route_checks import find_route_port_conflicts
 from swarm.plan.access.requirements import find_revoked_option
+from swarm.plan.ingress.claims import record_route_claims
+from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.readiness import await_image, find_failed_prefetch
@@ -323,6 +326,10 @@ def _apply_failure_action(
             failure_text += (
                 f"; only an admin may roll back to revision {target.number}, because it would restore {revoked}"
             )
+        elif conflict := next(
+            find_route_port_conflicts(ctx.view, ctx.service.id, build_rollback_spec(ctx.view, ctx.service, target)), ""
+        ):
+            failure_text += f"; cannot roll back to revision {target.number}: {conflict}"
         else:
             return _roll_back(ctx, target, failure_text)
     paused = evolve(
@@ -335,16 +342,21 @@ def _apply_failure_action(
 
 def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Transaction:
     """Restore an earlier revision's spec as a new revision. The failed revision does not become the rollback target."""
-    return build_next_revision(
+    spec, hosts = keep_contested_hosts(ctx.view, ctx.service, build_rollback_spec(ctx.view, ctx.service, target))
+    if hosts:
+        more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
+        failure_text += f"; the routes of {hosts[0]}{more} were not restored, because other services conflict with them"
+    transaction = build_next_revision(
         ctx.view,
         ctx.service,
-        build_rollback_spec(ctx.view, ctx.service, target),
+        spec,
         ctx.now,
         author=ctx.draft.author,
         note=f"automatic rollback to revision {target.number}: {failure_text}",
         status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {failure_text}"),
         previous=None,
     )
+    return record_route_claims(ctx.view, transaction)
 
 
 class SlotNeed(Enum):

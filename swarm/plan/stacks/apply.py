@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from attrs import evolve, field, frozen
 
-from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Change, Create, Transaction, Update
 from swarm.model.cluster_files import replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
@@ -33,6 +33,7 @@ from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
+from swarm.plan.stacks.routes import list_departing_routes
 from swarm.plan.stacks.specs import keep_operational_state
 
 
@@ -83,7 +84,9 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
         require_name_ownership(user, step.name)
     build = _build_service_changes if step.kind == "service" else _build_resource_changes
     changes, warnings = build(view, ctx, step)
-    changes = authorize_changes(view, changes, ctx.author)
+    has_routes = any(spec.routes for spec in ctx.declaration.services if spec.name == step.name)
+    departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
+    changes = authorize_changes(view, changes, ctx.author, departing)
     check_manager_versions(view, changes)
     return set_change_authors(view, changes, ctx.author, ctx.now), warnings
 
@@ -196,7 +199,7 @@ def _mark_restored_service(view: StoreView, service: Service, before: Service | 
         return waive_run(view, service, now) if is_unscheduled_job(service.spec) else service
     # Without a `rollback_config`, the `update_config` applies. The default for rollbacks is stop-first, which would
     # interrupt a service that was configured to update without downtime.
-    if before is None or service.spec.rollback is None or has_equivalent_tasks(before.spec, service.spec):
+    if before is None or service.spec.rollback is None or can_keep_tasks(before.spec, service.spec):
         return service
     status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="the stack is being rolled back")
     return evolve(service, update_status=status)

@@ -16,6 +16,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service, make_name_key
 from swarm.model.stacks import StackDeclaration, StackFile
 from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind
+from swarm.model.store.route_checks import get_ingress_settings, get_proxy_ports
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, owns_name
 from swarm.model.volumes.mounts import find_owned_volumes
@@ -46,6 +47,8 @@ class Inventory:
     """The names of the jobs whose last run a deploy retries."""
     unfinished: frozenset[str] = frozenset()
     """The names of the services that lack tasks or are being updated, and of the jobs that have not completed."""
+    proxy_ports: tuple[int, ...] = ()
+    """The TCP ports that the proxies need while the cluster has routes."""
 
 
 def read_inventory(
@@ -91,6 +94,7 @@ def read_inventory(
         stale,
         frozenset([service.spec.name for service in members if needs_retry(view, service)]),
         frozenset(unfinished),
+        get_proxy_ports(get_ingress_settings(view)),
     )
 
 

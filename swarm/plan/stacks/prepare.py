@@ -43,7 +43,9 @@ def list_new_images(view: StoreView, declaration: StackDeclaration) -> dict[str,
         if image and spec.mode != Replicated(0) and (service is None or get_image(service.spec) != image):
             # Nodes may become able to serve the networks, ports and volumes only once the release has created them.
             runtime = ContainerSpec(image, registry_auth=get_registry_auth(spec))
-            images.setdefault(image, evolve(spec, task=TaskSpec(runtime, placement=spec.task.placement), ports=()))
+            images.setdefault(
+                image, evolve(spec, task=TaskSpec(runtime, placement=spec.task.placement), ports=(), routes=())
+            )
     return images
 
 

@@ -17,10 +17,12 @@ from swarm.model.published_ports import list_ingress_ports
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVerb
-from swarm.model.states import PAUSED_UPDATE_STATES
+from swarm.model.states import PAUSED_UPDATE_STATES, PortProtocol
+from swarm.model.store.route_checks import list_occupied_tcp_ports
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, is_updating
 from swarm.plan.stacks.jobs import find_awaited_names, is_unscheduled_job
+from swarm.plan.stacks.routes import order_route_moves, spread_access_rules
 from swarm.plan.stacks.specs import get_file_key, keep_file_versions, keep_operational_state, merge_with_stored_spec
 from swarm.plan.start_order.cycles import sort_by_start_order
 
@@ -44,7 +46,7 @@ def resolve_declaration(
         merged = merge_with_stored_spec(service.spec, spec, inventory.stale.get(spec.name, ()))
         return evolve(restore(merged, service), mode=spec.mode, schedule=spec.schedule)
 
-    return evolve(declaration, services=tuple(map(resolve, declaration.services)))
+    return evolve(declaration, services=tuple(map(resolve, spread_access_rules(declaration).services)))
 
 
 def plan_steps(
@@ -56,6 +58,9 @@ def plan_steps(
     outsiders = {name: keys for name, keys in inventory.stale.items() if name not in handled}
     # A service that is removed normally keeps serving until the end, unless its successor needs its published port.
     ports = {port for spec in declaration.services for port in _list_port_keys(spec)}
+    has_routes = any(spec.routes for spec in declaration.services)
+    if has_routes:
+        ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports}
     reason = "not in the restored release" if is_restoring else "no longer in the file"
     removals = [
         ReleaseStep(
@@ -63,7 +68,9 @@ def plan_steps(
             "service",
             service.spec.name,
             reason,
-            StepStage.CLEANUP if ports.isdisjoint(_list_port_keys(service.spec)) else StepStage.SERVICES,
+            StepStage.CLEANUP
+            if ports.isdisjoint(_list_released_ports(service.spec, inventory, has_routes))
+            else StepStage.SERVICES,
         )
         for service in obsolete
     ]
@@ -74,8 +81,9 @@ def plan_steps(
         *(step for step in removals if step.stage is StepStage.SERVICES),
     ]
     steps += _plan_service_steps(declaration, inventory, len(steps), is_restoring)
+    stored = {service.spec.name: service.spec for service in inventory.services}
     return (
-        *steps,
+        *order_route_moves(steps, {spec.name: spec for spec in declaration.services}, stored),
         *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted(outsiders)),
         *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
         *(step for step in removals if step.stage is StepStage.CLEANUP),
@@ -86,6 +94,13 @@ def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
     """Return the protocol and number of each port that the service publishes, or may publish, on every node."""
     ports = [*list_ingress_ports(spec), *(port for port in spec.ports if port.is_mode_open)]
     return [(port.protocol.value, port.published) for port in ports if port.published]
+
+
+def _list_released_ports(spec: ServiceSpec, inventory: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
+    """Return the protocol and number of each port that may become available to others when this service is removed."""
+    stops_proxies, occupied = spec.routes and not do_routes_remain, list_occupied_tcp_ports(spec)
+    for_proxies = [number for number in inventory.proxy_ports if stops_proxies or number in occupied]
+    return [*_list_port_keys(spec), *((PortProtocol.TCP.value, number) for number in for_proxies)]
 
 
 # --- networks, files and volumes -----------------------------------------------------------------------------------

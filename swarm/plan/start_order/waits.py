@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from attrs import define, field, frozen
 
-from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service, Task
@@ -89,7 +89,7 @@ class DependencyChecker:
             for revision in self.view.revisions_of(service.id)
             if jobs
             <= {needed.service for needed in revision.spec.after if needed.condition is StartCondition.COMPLETED}
-            and has_equivalent_tasks(revision.spec, spec)
+            and can_keep_tasks(revision.spec, spec)
         }
         return any(task.revision in revisions and not task.waits_for for task in self.view.tasks_of_service(service.id))
 

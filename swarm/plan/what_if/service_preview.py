@@ -22,6 +22,7 @@ from swarm.model.specs import ServiceSpec, UpdateConfig
 from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.store import Store
+from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.context import shorten_id
 from swarm.plan.services.global_services import GlobalPlanner
@@ -84,6 +85,7 @@ def _apply_spec(dry_run: DryRun, existing_service: Service | None, spec: Service
     """Create or update the service the same way the control API does, and return its ID."""
     if existing_service is None:
         service_id, number = ServiceId(ids.new()), RevisionNumber(1)
+        spec = assign_hidden_ports(dry_run.store, service_id, spec)
         revision = Revision(service_id, number, spec, created_at=dry_run.now)
         dry_run.commit([(Create(Service(service_id, spec)), Create(revision))])
         return service_id

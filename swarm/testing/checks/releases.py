@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from attrs import define, field
 
-from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.events import Event
 from swarm.model.ids import ServiceId
 from swarm.model.labels import STACK_LABEL
@@ -84,7 +84,7 @@ class ReleaseRules:
         subject = f"release {number} of {stack}"
         if isinstance(after.spec.mode, ReplicatedJob | GlobalJob):
             yield from self._check_job_step(subject, release, record, before, after)
-        elif before is not None and not has_equivalent_tasks(before.spec, after.spec):
+        elif before is not None and not can_keep_tasks(before.spec, after.spec):
             if release.phase in (ReleasePhase.PREPARE, ReleasePhase.JOBS):
                 yield f"{subject} replaced the tasks of {after.spec.name} in phase {release.phase}"
             elif release.phase is ReleasePhase.ROLLBACK:

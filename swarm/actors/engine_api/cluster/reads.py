@@ -37,7 +37,7 @@ from swarm.docker_api.service_json import SpecJsonCache, encode_compact_json, re
 from swarm.docker_api.tasks import encode_task, format_docker_task_name
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRequest, json_response
-from swarm.model.canonical_form import has_equivalent_tasks
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.objects import Network, Service, Task
 from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
@@ -313,7 +313,7 @@ def _task_matches(index: ObjectIndex, task: Task, filters: Filters) -> bool:
     spec, service = index.view.spec_of(task), index.view.service(task.service_id)
     if spec is None or not filters.matches_labels(spec.labels if service is None else service.spec.labels):
         return False
-    if "_up-to-date" in filters and (service is None or not has_equivalent_tasks(spec, service.spec)):
+    if "_up-to-date" in filters and (service is None or not can_keep_tasks(spec, service.spec)):
         return False
     return filters.matches_prefix("name", format_docker_task_name(task, spec.name))
 

@@ -1,0 +1,54 @@
+"""Decides which routes a service has after a rollback to its previous revision. Pure.
+
+A rollback undoes the route changes of the failed revision. It must not undo later ones, because they may have revoked a
+login or removed a host, and a deployer can make any update fail. An automatic rollback must not be refused either, so
+it leaves a host as it is if another service has taken the route in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from attrs import evolve
+
+from swarm.model.objects import Service
+from swarm.model.specs import Route, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.conflicts import find_conflicts
+from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
+
+
+def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+    """Return `target` with the current routes of each host that has changed since the revision `failed`."""
+    if failed.routes == current.routes:
+        return target
+    return _keep_current_routes(target, current, {route.host for route in {*failed.routes} ^ {*current.routes}})
+
+
+def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
+    """Return `spec` with the service's current routes on each host where those of `spec` would be refused, and the
+    names of those hosts.
+    """
+    if spec.routes == service.spec.routes:
+        return spec, []
+    restored = evolve(service, spec=spec)
+    ownership = HostOwnership(view, restored)
+    hosts = {conflict.host for conflict in find_conflicts(view, restored)}
+    hosts.update(host for host in list_claimed_hosts(service.spec, spec) if ownership.find_foreign_hold(host))
+    return _keep_current_routes(spec, service.spec, hosts), sorted(hosts)
+
+
+def _keep_current_routes(target: ServiceSpec, current: ServiceSpec, hosts: Collection[str]) -> ServiceSpec:
+    kept = _restore_backends([route for route in current.routes if route.host in hosts], target)
+    return evolve(target, routes=(*(route for route in target.routes if route.host not in hosts), *kept))
+
+
+def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Route]:
+    """Return the routes with the ports on which the tasks of `target` listen, where a hidden port identifies them."""
+    backends = {route.hidden_port: route for route in target.routes if route.hidden_port}
+    return [
+        evolve(route, port=old.port, protocol=old.protocol)
+        if (old := backends.get(route.hidden_port)) and old.port != route.port
+        else route
+        for route in routes
+    ]

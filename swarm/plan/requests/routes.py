@@ -1,0 +1,212 @@
+"""Admits the routes of a service's new revision, and warns about surprising ones. Pure.
+
+`authorize_changes` calls `admit_routes` for every write, dry run and release step. The only other source of changed
+routes is an automatic rollback, which applies the same rules through `plan/ingress/rollback.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+
+from attrs import evolve
+
+from swarm.model.changes import Create, Transaction, Update
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import ServiceId
+from swarm.model.objects import Service
+from swarm.model.published_ports import list_hidden_ports
+from swarm.model.specs import IngressSettings, Route, ServiceSpec
+from swarm.model.store.route_checks import (
+    find_proxy_port_conflicts,
+    find_route_port_conflicts,
+    get_ingress_settings,
+    get_proxy_ports,
+)
+from swarm.model.store.route_table import RouteUse
+from swarm.model.store.view import StoreView
+from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.ingress.claims import record_route_claims
+from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts, strip_assigned_numbers
+from swarm.plan.ingress.hidden_ports import HIDDEN_PORT_COUNT
+from swarm.plan.ingress.ownership import HostOwnership, describe_foreign_hold, get_owning_stack, list_claimed_hosts
+from swarm.plan.ingress.sites import can_split_requests
+from swarm.plan.requests.published_ports import list_manager_ports
+
+HOSTS_MAX = 20_000
+"""The maximum number of routed hosts in a cluster. Every ingress node keeps each of them, and its certificate, in memory."""
+HOSTS_PER_DEPLOYER_MAX = HOSTS_MAX // 4
+HIDDEN_PORTS_PER_DEPLOYER_MAX = HIDDEN_PORT_COUNT // 4
+"""The limits for the stacks of one deployer, which leave enough for everybody else."""
+WARNINGS_MAX = 10
+"""The maximum number of warnings about the routes of one service."""
+
+
+def admit_routes(
+    view: StoreView, transaction: Transaction, user: User | None, departing: DepartingRoutes = ()
+) -> Transaction:
+    """Check the routes of the transaction's new revisions, and return it with the services' claims recorded.
+
+    `user` is None for an operator on a node. Raises DENIED for a host of another stack, and EXISTS for a conflict.
+    """
+    deployer = None if user is None or user.access is UserRole.ADMIN else user
+    for change in transaction:
+        if isinstance(change, Create | Update) and isinstance(service := change.object, Service):
+            for problem in find_route_port_conflicts(view, service.id, service.spec):
+                raise SwarmError(ErrorCode.EXISTS, problem)
+            if service.spec.routes:
+                _check_routes(view, service, deployer, departing)
+    return record_route_claims(view, transaction, None if deployer is None else partial(owns_name, deployer))
+
+
+def _check_routes(view: StoreView, service: Service, deployer: User | None, departing: DepartingRoutes) -> None:
+    stored = view.service(service.id)
+    old_spec = None if stored is None else stored.spec
+    if service.spec == old_spec:
+        return
+    hosts = list_claimed_hosts(old_spec, service.spec)
+    ownership = HostOwnership(view, service, None if deployer is None else partial(owns_name, deployer))
+    # Ownership comes first, so that a deployer learns nothing about the paths of another stack's host.
+    for host in hosts if deployer is not None else ():
+        _authorize_host(view, ownership, host)
+    for conflict in find_conflicts(view, service, departing):
+        hold = ownership.find_foreign_hold(conflict.host) if deployer is None else None
+        text = conflict.text if hold is None else f"{describe_foreign_hold(conflict.host, hold)}; {conflict.text}"
+        raise SwarmError(ErrorCode.EXISTS, text, {"hint": conflict.hint} if conflict.hint else {})
+    if old_spec is None or not old_spec.routes:
+        _check_manager_ports(view, get_ingress_settings(view))
+    _check_host_limits(view, service, deployer, hosts)
+    if deployer is not None:
+        _check_hidden_port_limit(view, service, deployer)
+
+
+def _authorize_host(view: StoreView, ownership: HostOwnership, host: str) -> None:
+    if hold := ownership.find_foreign_hold(host):
+        hint = "choose another host, or ask an admin to make this change; only admins may share a host between stacks"
+        raise SwarmError(ErrorCode.DENIED, describe_foreign_hold(host, hold), {"hint": hint})
+    # Such a route would at once serve, and reserve, every unrouted host for which an admin has obtained a certificate.
+    if host.startswith("*.") and view.certificates.find_custom(host) is not None and not ownership.is_held(host):
+        text = f"only an admin may route {host}, because an admin has set its certificate"
+        hint = "route single hosts instead, or ask an admin to add the route; you may then keep it in later deploys"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
+
+
+def _check_host_limits(view: StoreView, service: Service, deployer: User | None, claimed_hosts: list[str]) -> None:
+    routed = view.routes.list_hosts()
+    added = sum(host not in routed for host in claimed_hosts)
+    stored = view.service(service.id)
+    own = {route.host for route in service.spec.routes}
+    removed = 0 if stored is None else len({route.host for route in stored.spec.routes} - own)
+    total = len(routed) + added - removed
+    if added <= removed or total <= HOSTS_PER_DEPLOYER_MAX:
+        return
+    hint = {"hint": "remove routes that are no longer needed, or use a wildcard"}
+    if total > HOSTS_MAX:
+        raise SwarmError(
+            ErrorCode.PRECONDITION, f"the cluster would route {total} hosts; the limit is {HOSTS_MAX}", hint
+        )
+    if deployer is None:
+        return
+    for other in filter(None, map(view.service, view.routes.list_services())):
+        if other.id != service.id and owns_name(deployer, other.spec.name):
+            own.update(route.host for route in other.spec.routes)
+    if len(own) > HOSTS_PER_DEPLOYER_MAX:
+        text = f"the stacks of {deployer.name} would route {len(own)} hosts; the limit is {HOSTS_PER_DEPLOYER_MAX}"
+        raise SwarmError(ErrorCode.DENIED, text, hint)
+
+
+def _check_hidden_port_limit(view: StoreView, service: Service, deployer: User) -> None:
+    used = view.routes.list_hidden_port_numbers()
+    count = sum(port.published not in used for port in list_hidden_ports(service.spec))
+    if not count or len(used) + count <= HIDDEN_PORTS_PER_DEPLOYER_MAX:
+        return
+    # Earlier revisions and removed services count too, because their numbers are not free yet.
+    owners = [*filter(None, map(view.routes.get_hidden_port_owner, used))]
+    owned = {id for id in set(owners) if owns_name(deployer, next(iter(view.revisions_of(id))).spec.name)}
+    count += sum(id in owned for id in owners)
+    if count > HIDDEN_PORTS_PER_DEPLOYER_MAX:
+        text = (
+            f"the stacks of {deployer.name} would have {count} routed ports, including those of earlier revisions; "
+            f"the limit is {HIDDEN_PORTS_PER_DEPLOYER_MAX}"
+        )
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "remove services that are no longer needed"})
+
+
+# --- the proxies' ports --------------------------------------------------------------------------------------------
+def check_ingress_ports(view: StoreView, settings: IngressSettings) -> None:
+    """Raise EXISTS if new settings would move the proxies to a port that a service or a manager uses."""
+    for problem in find_proxy_port_conflicts(view, settings):
+        raise SwarmError(ErrorCode.EXISTS, problem)
+    if get_proxy_ports(settings) != get_proxy_ports(get_ingress_settings(view)):
+        _check_manager_ports(view, settings)
+
+
+def _check_manager_ports(view: StoreView, settings: IngressSettings) -> None:
+    for number in sorted(list_manager_ports(view).intersection(get_proxy_ports(settings))):
+        hint = "choose other ports with `swarm cluster update --ingress-ports HTTP,HTTPS`"
+        raise SwarmError(ErrorCode.EXISTS, f"routes need port {number}, on which the managers listen", {"hint": hint})
+
+
+# --- warnings ------------------------------------------------------------------------------------------------------
+def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
+    """Return warnings about the ways in which other services affect the hosts whose routes `spec` changes."""
+    stored = view.get_service_by_name(spec.name)
+    old_routes = () if stored is None else stored.spec.routes
+    if not spec.routes and not old_routes:
+        return []
+    old, new = ({strip_assigned_numbers(route) for route in routes} for routes in (old_routes, spec.routes))
+    routes_by_host: dict[str, list[Route]] = {host: [] for host in sorted({route.host for route in old ^ new})}
+    for route in spec.routes:
+        routes_by_host.get(route.host, []).append(route)
+    service = Service(ServiceId(""), spec) if stored is None else evolve(stored, spec=spec)
+    ownership, claimed = HostOwnership(view, service), {route.host for route in old_routes}
+
+    def warn() -> Iterator[str]:
+        for host, routes in routes_by_host.items():
+            hold = ownership.find_foreign_hold(host) if routes and host not in claimed else None
+            if hold is not None and get_owning_stack(hold.service.spec) != spec.name.casefold():
+                yield f"{describe_foreign_hold(host, hold)}; service {spec.name} now shares it"
+            others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
+            yield from _warn_about_host_settings(spec.name, routes, others)
+            yield from _warn_about_canaries(routes, others)
+
+    return list(islice(warn(), WARNINGS_MAX))
+
+
+def _warn_about_host_settings(name: str, routes: list[Route], others: list[RouteUse]) -> Iterator[str]:
+    if not routes:
+        return
+    host = routes[0].host
+    for key, read in (("auth", _read_auth), ("allow", _read_allow)):
+        own = next(filter(None, map(read, routes)), "")
+        theirs = next((use for use in others if read(use.route) not in ("", own)), None)
+        if theirs is not None and own:
+            yield f"services {name} and {theirs.service_name} differ in `{key}` for {host}; clients must satisfy both"
+        elif theirs is not None:
+            yield (
+                f"`{key}` of service {theirs.service_name} also protects the routes of {name} on {host}, but only "
+                "until it is removed there; set it on both services"
+            )
+    if theirs := next((use for use in others if use.route.has_tls != routes[0].has_tls), None):
+        yield f"services {name} and {theirs.service_name} differ in `tls` for {host}, which is served over HTTPS"
+
+
+def _read_auth(route: Route) -> str:
+    return route.auth.casefold()
+
+
+def _read_allow(route: Route) -> str:
+    return ",".join(sorted(route.allow))
+
+
+def _warn_about_canaries(routes: list[Route], others: list[RouteUse]) -> Iterator[str]:
+    primaries = {route.path: route for route in routes if not route.share}
+    routed_by_others = {use.route.path for use in others if not use.route.share}
+    for canary in (use for use in others if use.route.share and use.route.path not in routed_by_others):
+        primary, address = primaries.get(canary.route.path), canary.route.address
+        if primary is None:
+            yield f"{address} has no primary route, so its canary, service {canary.service_name}, receives all requests"
+        elif not can_split_requests(primary, canary.route):
+            reason = "a redirect cannot have one" if primary.redirect else "it uses another protocol"
+            yield f"the canary of {address}, service {canary.service_name}, receives no requests: {reason}"

@@ -1,0 +1,94 @@
+"""Keeps a stack's hosts served and protected while a release changes its services one at a time. Pure.
+
+A route that moves from one service to another exists twice for a while. The new service adds it first, ranked behind
+the old one. Once the new service has converged, the old one drops the route, and the requests switch over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from attrs import evolve
+
+from swarm.model.ids import ServiceId
+from swarm.model.specs import Route, ServiceSpec
+from swarm.model.stacks import ReleaseStep, StackDeclaration, StepVerb
+from swarm.model.store.route_table import make_route_key
+from swarm.model.store.view import StoreView
+
+
+def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
+    """Return the declaration with each host's `auth` and `allow` repeated on every service that routes the host.
+
+    Otherwise a service would be unprotected if it was created before the service with the rules, or removed after it.
+    """
+    routes = [route for spec in declaration.services for route in spec.routes]
+    auth = {route.host: route.auth for route in reversed(routes) if route.auth}
+    allow = {route.host: route.allow for route in reversed(routes) if route.allow}
+
+    def protect(spec: ServiceSpec) -> ServiceSpec:
+        with_auth = {route.host for route in spec.routes if route.auth}
+        with_allow = {route.host for route in spec.routes if route.allow}
+
+        def protect_route(route: Route) -> Route:
+            return evolve(
+                route,
+                auth=route.auth if route.host in with_auth else auth.get(route.host, ""),
+                allow=route.allow if route.host in with_allow else allow.get(route.host, ()),
+            )
+
+        return evolve(spec, routes=tuple(map(protect_route, spec.routes)))
+
+    return evolve(declaration, services=tuple(map(protect, declaration.services))) if auth or allow else declaration
+
+
+def list_departing_routes(
+    view: StoreView, steps: Iterable[ReleaseStep], declaration: StackDeclaration
+) -> set[tuple[ServiceId, str]]:
+    """Return the service and key of each stored route that these steps remove."""
+    specs = {spec.name: spec for spec in declaration.services}
+    departing = set()
+    for step in steps:
+        is_change = step.kind == "service" and step.verb in (StepVerb.UPDATE, StepVerb.REMOVE)
+        if is_change and (service := view.get_service_by_name(step.name)) is not None:
+            keys = _list_keys(service.spec) - _list_keys(specs.get(step.name))
+            departing |= {(service.id, key) for key in keys}
+    return departing
+
+
+def order_route_moves(
+    steps: Sequence[ReleaseStep], declared: Mapping[str, ServiceSpec], stored: Mapping[str, ServiceSpec]
+) -> tuple[ReleaseStep, ...]:
+    """Return the steps such that a service drops a route only after the service that takes it over has converged.
+
+    Services that exchange routes, or whose start order requires the opposite, do not wait for each other.
+    """
+    changes = {
+        index: (_list_keys(stored.get(step.name)), _list_keys(declared.get(step.name)))
+        for index, step in enumerate(steps)
+        if step.kind == "service" and step.verb in (StepVerb.CREATE, StepVerb.UPDATE)
+    }
+    takers = {key: index for index, (old, new) in changes.items() for key in new - old}
+    waits = {
+        index: {takers[key] for key in old - new if key in takers and steps[takers[key]].stage is steps[index].stage}
+        for index, (old, new) in changes.items()
+    }
+
+    def waits_for(start: int, goal: int) -> bool:
+        seen, pending = {start}, [start]
+        while pending and goal not in seen:
+            current = pending.pop()
+            found = {*steps[current].after, *waits.get(current, ())} - seen
+            seen |= found
+            pending += found
+        return goal in seen
+
+    added = {index: {taker for taker in found if not waits_for(taker, index)} for index, found in waits.items()}
+    return tuple(
+        evolve(step, after=tuple(sorted({*step.after, *added[index]}))) if added.get(index) else step
+        for index, step in enumerate(steps)
+    )
+
+
+def _list_keys(spec: ServiceSpec | None) -> set[str]:
+    return set() if spec is None else set(map(make_route_key, spec.routes))
