@@ -2,7 +2,7 @@
 
 With `mode=host`, a task occupies the published port on its node. With `mode=ingress`, the service occupies that port on
 all nodes, and a container needs no other port. A plain process, or a container on the host network, also occupies the
-target port on its node, because it listens there.
+target port on its node, because it listens there. The same applies to the target ports of a service's routes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from attrs import evolve
 
 from swarm.model.placement.resources import HostPort
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
-from swarm.model.states import NetworkMode, PublishMode
+from swarm.model.states import NetworkMode, PortProtocol, PublishMode
 
 
 def list_ingress_ports(spec: ServiceSpec) -> tuple[Port, ...]:
@@ -42,7 +42,7 @@ def listens_on_node(spec: ServiceSpec) -> bool:
 
 def list_host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
     """Return the host ports that each task occupies on its node. Ports without a fixed port number are omitted."""
-    if not spec.ports:
+    if not spec.ports and not spec.routes:
         return ()
     is_local = listens_on_node(spec)
     host_ports = [
@@ -50,6 +50,8 @@ def list_host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
         for port in spec.ports
         if (port.published if port.mode is PublishMode.HOST else is_local)
     ]
+    if is_local:
+        host_ports += [(PortProtocol.TCP.value, route.port) for route in spec.routes if route.port]
     return tuple(dict.fromkeys(host_ports))
 
 

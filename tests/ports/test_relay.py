@@ -22,6 +22,7 @@ from swarm.ports.published_ports.relay import PortRelay
 from swarm.ports.published_ports.relay_plane import RelayPlane
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.system import processes
+from tests.ports.spaces import new_space
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(60)]
 
@@ -124,6 +125,24 @@ async def test_port_is_closed_before_removal_is_acknowledged(was_serving: bool) 
         assert not relay.update_ports({place: None})
         with pytest.raises(ConnectionRefusedError):
             connect_client(int(place.split()[1]))
+
+
+@pytest.mark.needs("netns")
+async def test_hidden_port_is_relayed_only_for_loopback_clients() -> None:
+    with new_space() as space, space.entered():
+        space.run("ip", "addr", "add", "198.18.0.1/32", "dev", "lo")
+        async with trio.open_nursery() as clients:
+            relay = PortRelay(clients)
+            with task("a") as a:
+                assert not relay.update_ports({"hidden 61000": [a]})
+                for host, expected in (("127.0.0.1", b"a!"), ("127.130.1.255", b"a!"), ("198.18.0.1", b"")):
+                    async with await trio.open_tcp_stream(host, 61000) as client:
+                        if expected:
+                            await client.send_all(b"!")
+                        assert await client.receive_some() == expected
+                with pytest.raises(OSError, match=r"refused|assign|family"):
+                    connect_client(61000, "::1")
+                relay.close()
 
 
 @pytest.mark.needs("ipv6")

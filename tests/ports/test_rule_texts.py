@@ -28,7 +28,12 @@ from swarm.plan.published_ports.elements import (
 )
 from swarm.plan.published_ports.entries import Backend, PortMapping
 from swarm.plan.published_ports.marks import DOCKER_TABLE, build_ipv6_mark_rules, plan_docker_table_changes
-from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown, build_peer_elements
+from swarm.plan.published_ports.rules import (
+    build_hidden_port_elements,
+    build_mesh_rules,
+    build_mesh_teardown,
+    build_peer_elements,
+)
 from swarm.ports import wireguard
 from swarm.ports.network.links import build_inet_table
 from swarm.ports.published_ports import machine_settings
@@ -61,6 +66,8 @@ def make_port_content(*nodes: int) -> NftMapContent:
             for at, node in enumerate(nodes)
         ]
         found.update(build_port_elements(NodeNumber(1), way.key, tasks))
+    found.update(build_port_elements(NodeNumber(1), (PortProtocol.TCP, 61000), (), is_hidden=True))
+    found.update(build_hidden_port_elements(NodeNumber(1), [f"198.18.1.{at}" for at in nodes]))
     return found
 
 

@@ -99,7 +99,9 @@ class Agent(TaskAccessHandlers):
         self._describer = NodeDescriber(self._describe_host, config.executors)
         again = self._describer.request_refresh
         self._volumes = None if config.volumes is None else config.volumes(again)
-        self._mesh = MeshKeeper(config.node_id, config.data_plane, address_of, entropy, underlay, again)
+        self._mesh = MeshKeeper(
+            config.node_id, config.data_plane, address_of, entropy, underlay, again, config.hidden_ports
+        )
         self._store = store
         self._files = TaskFileManager(files)
         self._images = ImageAuthorizer()

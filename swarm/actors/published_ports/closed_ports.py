@@ -15,7 +15,6 @@ from attrs import define, field
 
 from swarm.actors.published_ports.exclusions import PROCESS_PROBE_ADDRESS
 from swarm.backoff import compute_backoff_delay_s
-from swarm.model.addresses.published_ports import HIDDEN_FIRST, HIDDEN_LAST
 from swarm.plan.published_ports.entries import Backend, PortKey
 from swarm.ports.published_ports.data_plane import DataPlane
 
@@ -62,13 +61,11 @@ class ClosedPortMonitor:
 
     def set_backends(self, port: PortKey, local_backends: Iterable[Backend]) -> None:
         """Set this node's tasks behind a port of the mesh. Published ports are ignored."""
-        if not HIDDEN_FIRST <= port[1] <= HIDDEN_LAST:
-            return
         before = self._probes.pop(port, {})
         targets = [
             (backend.id, mapping.target, backend.address or PROCESS_PROBE_ADDRESS)
             for backend in local_backends
-            for mapping in backend.ways
+            for mapping in backend.hidden
             if mapping.key == port
         ]
         if targets:

@@ -79,7 +79,7 @@ class StartingBackends:
         """Exclude a new task from routing and return its TCP ports. The caller must call `wait_until_listening` for
         each port.
         """
-        mappings = [mapping for mapping in backend.ways if mapping.protocol is PortProtocol.TCP]
+        mappings = [mapping for mapping in backend.mappings if mapping.protocol is PortProtocol.TCP]
         self._excluded.update((backend.id, mapping.key) for mapping in mappings)
         return mappings
 

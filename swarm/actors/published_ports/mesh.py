@@ -15,14 +15,20 @@ import trio
 
 from swarm.actors.published_ports.closed_ports import ClosedPortMonitor, ClosedPortReport
 from swarm.actors.published_ports.exclusions import PortReservations, StartingBackends
-from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, SetNftElements, WaitForMeshSync
-from swarm.actors.published_ports.tables import PEER_ELEMENTS_OWNER_KEY, MeshNftState
+from swarm.actors.published_ports.messages import (
+    HiddenPortStatus,
+    LeaveMesh,
+    PortsAssigned,
+    SetNftElements,
+    WaitForMeshSync,
+)
+from swarm.actors.published_ports.tables import HIDDEN_ELEMENTS_OWNER_KEY, PEER_ELEMENTS_OWNER_KEY, MeshNftState
 from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.plan.published_ports.elements import NftMap, build_port_elements, has_no_backends
+from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_port_elements, has_no_backends
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping
-from swarm.plan.published_ports.rules import build_peer_elements
+from swarm.plan.published_ports.rules import build_hidden_port_elements, build_peer_elements
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.network.tools import LinkError
@@ -61,6 +67,7 @@ class Mesh(Actor):
         underlay: Underlay,
         notify_managers: Callable[[], None] = lambda: None,
         closed_ports: ClosedPortReport | None = None,
+        hidden_status: HiddenPortStatus | None = None,
     ) -> None:
         """Create the actor. `table` survives a crash of this actor. `notify_managers` is called when the managers need
         an update about this node's ports.
@@ -82,6 +89,10 @@ class Mesh(Actor):
         self._tables = MeshNftState(data_plane)
         self._empty_port_timers: dict[PortKey, trio.CancelScope] = {}
         """The ports that have lost their last task, each with the timer after which connections are refused."""
+        self._hidden_status = hidden_status or HiddenPortStatus()
+        self._hidden_ports: set[PortKey] = set()
+        self._empty_hidden_ports: set[PortKey] = set()
+        """The hidden ports that have had no task for `NO_BACKEND_GRACE_S`."""
         self._notify_managers = notify_managers
         self._checking: trio.CancelScope | None = None
         retry = ReconcileRetryPolicy(LinkError, RETRY_S, RETRY_S_MAX, entropy.uniform, is_patient=True)
@@ -138,6 +149,8 @@ class Mesh(Actor):
     def _refresh_ports(self, changed_ports: Iterable[PortKey], *, has_new_nodes: bool) -> None:
         for port in {*changed_ports, *self._reservations.reserve(self._table.get_ports_to_reserve())}:
             self._update_port(port)
+        if bool(self._hidden_ports) != (HIDDEN_ELEMENTS_OWNER_KEY in self._tables.wanted):
+            self._update_shared_hidden_elements()
         if has_new_nodes:
             if self._resolving is not None:
                 self._resolving.cancel()
@@ -184,7 +197,16 @@ class Mesh(Actor):
         announced = self._table.list_backends(port)
         self._closed_ports.set_backends(port, (it for it in announced if it.node == self._local_node_number))
         backends = self._starting.filter_ready(port, announced) if port in self._table.list_ports() else None
-        content = build_port_elements(self._local_node_number, port, backends or (), self._local_nodes)
+        is_hidden = self._table.is_hidden(port)
+        content = build_port_elements(
+            self._local_node_number, port, backends or (), self._local_nodes, is_hidden=is_hidden
+        )
+        if is_hidden:
+            self._update_hidden_port(port, content)
+            return
+        if port in self._hidden_ports:
+            self._hidden_ports.remove(port)
+            self._cancel_empty_port_timer(port)
         # Another program owns the port on this host, so serve only the traffic that other nodes forward.
         if port in self._reservations.refused:
             content = {(map, key): value for (map, key), value in content.items() if map is not NftMap.PORTS}
@@ -193,9 +215,46 @@ class Mesh(Actor):
                 content = {}
             elif port not in self._empty_port_timers:
                 self._empty_port_timers[port] = self.call_later(NO_BACKEND_GRACE_S, self._close_port, port)
-        elif port in self._empty_port_timers:
-            self._empty_port_timers.pop(port).cancel()
+        else:
+            self._cancel_empty_port_timer(port)
         self._tables.set_desired(owner, content)
+
+    def _update_hidden_port(self, port: PortKey, content: NftMapContent) -> None:
+        """Set the map elements of a hidden port, and track for how long it has had no task.
+
+        The port stays in the maps without tasks. Otherwise, any local program that listens on it would get the route's
+        requests.
+        """
+        if port not in self._hidden_ports or not has_no_backends(content):
+            self._cancel_empty_port_timer(port)
+        self._hidden_ports.add(port)
+        if has_no_backends(content) and port not in self._empty_port_timers:
+            self._empty_port_timers[port] = self.call_later(NO_BACKEND_GRACE_S, self._mark_hidden_port_empty, port)
+        self._tables.set_desired(_format_owner_key(port), content)
+
+    def _mark_hidden_port_empty(self, port: PortKey) -> None:
+        self._empty_hidden_ports.add(port)  # the timer keeps its entry, so that it is not started again
+        self._report_hidden_ports(self._hidden_status.ready)
+
+    def _report_hidden_ports(self, ready: frozenset[int]) -> None:
+        self._hidden_status.update(ready, frozenset(number for _, number in self._empty_hidden_ports))
+
+    def _list_applied_hidden_ports(self) -> frozenset[int]:
+        """Return the hidden ports that are in this node's maps, except those that its relay could not bind."""
+        owners = {
+            port: _format_owner_key(port) for port in self._hidden_ports - self._plane.get_unavailable_ports().keys()
+        }
+        return frozenset(port[1] for port, key in owners.items() if self._tables.has_applied(key, (NftMap.HIDDEN, key)))
+
+    def _cancel_empty_port_timer(self, port: PortKey) -> None:
+        self._empty_hidden_ports.discard(port)
+        if port in self._empty_port_timers:
+            self._empty_port_timers.pop(port).cancel()
+
+    def _update_shared_hidden_elements(self) -> None:
+        relays = [self._hosts[number] for number in self._table.list_relay_nodes() if number in self._hosts]
+        content = build_hidden_port_elements(self._local_node_number, relays) if self._hidden_ports else {}
+        self._tables.set_desired(HIDDEN_ELEMENTS_OWNER_KEY, content)
 
     def _close_port(self, port: PortKey) -> None:
         """Remove a published port that has no tasks from the nftables maps, so that connections to the port are refused."""
@@ -224,6 +283,7 @@ class Mesh(Actor):
             for port in tuple(self._table.list_ports()):
                 self._update_port(port)
         self._tables.set_desired(PEER_ELEMENTS_OWNER_KEY, build_peer_elements(self._local_node_number, self._hosts))
+        self._update_shared_hidden_elements()
         self._reconciler.trigger()
 
     # --- reconciliation ---------------------------------------------------------------------------------------------
@@ -247,6 +307,8 @@ class Mesh(Actor):
 
     def _handle_update_result(self, outcome: bool | LinkError) -> None:
         """Schedule a full rebuild after a failure, and notify the managers if the failure persists."""
+        if not isinstance(outcome, LinkError):  # if it is False, another node on this host applies the same elements
+            self._report_hidden_ports(self._list_applied_hidden_ports())
         if outcome is not True:
             self._tables.invalidate()
         if outcome is False:
@@ -289,6 +351,8 @@ class Mesh(Actor):
         if not is_intact and not self._reconciler.is_busy and self._tables.is_state_known:
             log.info("the rules or the device for published ports were removed by another program; recreating them")
             self._tables.invalidate()
+        if is_intact and not self._reconciler.is_busy and self._tables.is_state_known:
+            self._report_hidden_ports(self._list_applied_hidden_ports())  # the relay may have bound another port
         self._reservations.invalidate()
         self._refresh_ports((), has_new_nodes=False)
 

@@ -6,13 +6,15 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 
 from swarm.model.ids import NodeNumber
-from swarm.plan.published_ports.elements import NftMapContent, merge_elements
+from swarm.plan.published_ports.elements import NftElement, NftMapContent, merge_elements
 from swarm.plan.published_ports.stale_flows import FlowTarget, find_stale_flow_targets
 from swarm.ports.published_ports.data_plane import DataPlane, MeshOwnedByOtherNode, MeshTopology
 from swarm.runtime.reconciler import Operation
 
 PEER_ELEMENTS_OWNER_KEY = "nodes"
 """The owner key of the map elements that describe other nodes."""
+HIDDEN_ELEMENTS_OWNER_KEY = "routes"
+"""The owner key of the map elements that all hidden ports share."""
 
 
 class MeshNftState:
@@ -44,6 +46,10 @@ class MeshNftState:
     def is_state_known(self) -> bool:
         """True if the last operation succeeded or is still running."""
         return self._applied is not None
+
+    def has_applied(self, owner: str, element: NftElement) -> bool:
+        """Return True if the last operation included this element and has not failed."""
+        return self._applied is not None and element in self._applied.get(owner, ())
 
     def set_desired(self, owner: str, content: NftMapContent) -> None:
         """Replace the desired elements of an owner."""

@@ -59,6 +59,14 @@ PUBLISHED_FIRST, PUBLISHED_LAST = 30_000, 32_767
 HIDDEN_FIRST, HIDDEN_LAST = 61_000, 65_095
 """The range for the hidden ports of routes. It is above Linux's ephemeral port range."""
 
+PROXY_DESTINATIONS = IPv4Network("127.128.0.0/10")
+"""The loopback addresses at which a proxy connects to hidden ports. It moves to the next address every 200 ms."""
+RELAY_TTL = 255
+"""The IP time to live with which a relay connects to the hidden ports of other nodes, and which those nodes require.
+
+Forwarding lowers the TTL, so a container cannot send such a packet even though it is masqueraded as its node (RFC 5082).
+"""
+
 MESH_PLUGIN = ("Network", "mesh")
 """The plugin entry that a node reports if it accepts connections on the published ports of all services."""
 TUNNEL_PLUGIN = ("Network", "wireguard")

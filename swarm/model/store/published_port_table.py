@@ -7,7 +7,7 @@ from collections.abc import Collection
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Revision, Service
 from swarm.model.placement.resources import HostPort
-from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.published_ports import list_host_ports, list_ingress_ports, list_mesh_ports
 
 
 class PublishedPortTable:
@@ -30,22 +30,22 @@ class PublishedPortTable:
         return self._nodes.get(port, {}).keys()
 
     def get_ingress_services(self) -> Collection[ServiceId]:
-        """Return a live view of the services that have ingress ports in any stored revision."""
+        """Return a live view of the services that have ingress ports or hidden ports in any stored revision."""
         return self._revisions.keys()
 
     # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put(self, before: Service | None, after: Service | None) -> None:
         """Replace a service's ports."""
-        if before is not None and before.spec.ports:
+        if before is not None and (before.spec.ports or before.spec.routes):
             _remove_service_ports(self._mesh, self._nodes, before)
-        if after is not None and after.spec.ports:
+        if after is not None and (after.spec.ports or after.spec.routes):
             ports = [(port.protocol.value, port.published) for port in list_ingress_ports(after.spec)]
             self._mesh.update(dict.fromkeys(ports, after.id))
             for port in list_host_ports(after.spec):
                 self._nodes.setdefault(port, {})[after.id] = None
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
-        if not revision.spec.ports or not list_ingress_ports(revision.spec):
+        if not (revision.spec.ports or revision.spec.routes) or not list_mesh_ports(revision.spec):
             return
         count = self._revisions.get(revision.service_id, 0) + (1 if is_stored else -1)
         if count:

@@ -137,6 +137,10 @@ class NetworkPeer:
     """
     keys: tuple[TunnelKey, ...] = ()
     """The node's tunnel keys, oldest first. Empty if it does not support encryption."""
+    is_relay: bool = False
+    """True if the node cannot join the routing mesh, so that its relay reaches hidden ports at the other nodes' host
+    addresses. Set only for the routing mesh.
+    """
 
 
 @frozen

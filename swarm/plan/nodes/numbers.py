@@ -16,7 +16,7 @@ from swarm.model.changes import Kind, Transaction, Update
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, NodeNumber
 from swarm.model.objects import Node, Service
-from swarm.model.published_ports import list_ingress_ports
+from swarm.model.published_ports import list_mesh_ports
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
@@ -78,7 +78,7 @@ class NodeNumbersPlanner:
                 return (event.object.id,)
         elif memory.waiting and (
             (event.kind is Kind.NETWORK and event.after is not None)
-            or (isinstance(event.after, Service) and list_ingress_ports(event.after.spec))
+            or (isinstance(event.after, Service) and list_mesh_ports(event.after.spec))
         ):
             return tuple(memory.waiting)
         return ()

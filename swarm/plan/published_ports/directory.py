@@ -2,7 +2,8 @@
 
 Pure. All state is derived from the stored services, tasks and nodes. As with DNS names, a task has an entry while it is
 running, is meant to keep running, and its node is not DOWN. A task therefore leaves the nftables maps before it is
-stopped. Every node receives all entries. There are no entries unless a port is published on the mesh.
+stopped. Every node receives all entries. There are no entries unless a port is published on the mesh or a
+route has a hidden port.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from collections.abc import Callable, Sequence
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
-from swarm.model.published_ports import list_ingress_ports, listens_on_node
-from swarm.model.specs import Port
+from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
+from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.networks.directory import get_node_address, is_discoverable
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.versioned_table import VersionedTable
@@ -115,13 +117,13 @@ class MeshDirectory:
             return None
         spec = view.spec_of(task)
         try:
-            ports = () if spec is None else list_ingress_ports(spec)
+            ports, hidden = ((), ()) if spec is None else _build_port_mappings(spec)
         except Exception as bug:  # one bad spec must not take down the other services' ports
             self._report_failure(task.service_id, bug)
             return None
-        if not ports:
+        if not ports and not hidden:
             return None
-        return Backend(task.id, task.service_id, node.number, task.status.published_at, _build_port_mappings(ports))
+        return Backend(task.id, task.service_id, node.number, task.status.published_at, ports, hidden)
 
     def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | None) -> None:
         """Replace the entry of a service or task, or remove it if `entry` is None."""
@@ -196,14 +198,19 @@ def _build_mesh_change(
 
 
 def _build_publisher(service: Service) -> PortPublisher | None:
-    ports = list_ingress_ports(service.spec)
-    if not ports:
+    ports, hidden = _build_port_mappings(service.spec)
+    if not ports and not hidden:
         return None
-    return PortPublisher(service.id, service.spec.name, _build_port_mappings(ports), listens_on_node(service.spec))
+    return PortPublisher(service.id, service.spec.name, ports, listens_on_node(service.spec), hidden)
 
 
-def _build_port_mappings(ports: Sequence[Port]) -> tuple[PortMapping, ...]:
-    return tuple([PortMapping(port.published, port.target, port.protocol) for port in ports])
+def _build_port_mappings(spec: ServiceSpec) -> tuple[tuple[PortMapping, ...], tuple[PortMapping, ...]]:
+    """Return the mappings of the service's published ports, and the mappings of its hidden ports."""
+    published, hidden = (
+        tuple([PortMapping(port.published, port.target, port.protocol) for port in ports])
+        for ports in (list_ingress_ports(spec), list_hidden_ports(spec))
+    )
+    return published, hidden
 
 
 def _supports_mesh(node: Node) -> bool:
@@ -220,5 +227,10 @@ def _extract_mesh_state(node: Node) -> tuple[NetworkPeer, bool]:
 
 def _build_peer(node: Node) -> NetworkPeer:
     return NetworkPeer(
-        node.id, get_node_address(node), node.number, node.status.state.is_unreachable, node.description.tunnel_keys
+        node.id,
+        get_node_address(node),
+        node.number,
+        node.status.state.is_unreachable,
+        node.description.tunnel_keys,
+        is_relay=node.description.version >= ROUTES_VERSION and not _supports_mesh(node),
     )

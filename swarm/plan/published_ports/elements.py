@@ -5,6 +5,7 @@ An update is therefore the diff of two dictionaries, applied in one transaction,
 of the diff.
 
     ports     tcp . 8080                -> goto pick-3           the number of tasks on all nodes
+    hidden    tcp . 61000               -> goto pick-3           takes the place of `ports` for a route's hidden port
     here      tcp . 8080                -> goto pick-1           the number of local tasks, for traffic from peers
     tasks     tcp . 8080 . 0x420000     -> 10.64.1.11 . 80       local tasks first, by listening address,
               tcp . 8080 . 0x420001     -> 10.127.2.1 . 8080     then each remote task: node 2, as seen from node 1
@@ -34,12 +35,15 @@ class NftMap(StrEnum):
     """
 
     PORTS = "ports"
+    HIDDEN = "hidden"
     HERE = "here"
     TASKS = "tasks"
     ADDRESSES = "addresses"
     TARGETS = "targets"
     GATEWAYS = "gateways"
     CIRCLES = "circles"
+    RELAYS = "relays"
+    SOURCES = "sources"
     VIPS = "vips"
     MEMBERS = "members"
     SELVES = "selves"
@@ -83,7 +87,7 @@ def list_local_destinations(
         f"{backend.address or local_address} . {mapping.target}"
         for backend in backends
         if (backend.node == local_number or backend.node in same_host_nodes) and (backend.address or local_address)
-        for mapping in backend.ways
+        for mapping in backend.mappings
         if mapping.key == port
     ]
     return list(dict.fromkeys(destinations))  # processes that share a port are a single destination
@@ -94,8 +98,10 @@ def build_port_elements(
     port: PortKey,
     backends: Collection[Backend],
     same_host_nodes: AbstractSet[NodeNumber] = frozenset(),
+    *,
+    is_hidden: bool = False,
 ) -> dict[NftElement, str]:
-    """Return the local node's map elements for one published port. The verdict is `DROP_VERDICT` if no task is reachable.
+    """Return the local node's map elements for one port of the mesh. The verdict is `DROP_VERDICT` if no task is reachable.
 
     `same_host_nodes` holds the other nodes on the same host, whose tasks are reachable without the mesh.
     """
@@ -112,7 +118,9 @@ def build_port_elements(
     ]
     # Local tasks come first, so that the `HERE` map can select among them using the same `TASKS` elements.
     destinations = local + others
-    content = {(NftMap.PORTS, key): build_pick_verdict(PICK_CHAIN_PREFIX, len(destinations))}
+    content = {
+        (NftMap.HIDDEN if is_hidden else NftMap.PORTS, key): build_pick_verdict(PICK_CHAIN_PREFIX, len(destinations))
+    }
     if local:
         content[(NftMap.HERE, key)] = build_pick_verdict(PICK_CHAIN_PREFIX, len(local))
     for index, destination in enumerate(destinations):

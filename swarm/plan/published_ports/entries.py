@@ -36,7 +36,7 @@ class PortMapping:
 
 @frozen(weakref_slot=False)
 class PortPublisher:
-    """A service that publishes ports on the routing mesh."""
+    """A service that has published or hidden ports on the routing mesh."""
 
     id: str
     """The service ID."""
@@ -44,6 +44,13 @@ class PortPublisher:
     ways: tuple[PortMapping, ...] = ()
     listens_on_node: bool = False
     """True if the service's tasks bind their target ports on their node's own addresses."""
+    hidden: tuple[PortMapping, ...] = ()
+    """The hidden ports of the service's routes. They are not in `ways`, because an older node would publish them."""
+
+    @property
+    def mappings(self) -> tuple[PortMapping, ...]:
+        """The published ports, followed by the hidden ports."""
+        return self.ways + self.hidden
 
 
 @frozen(weakref_slot=False)
@@ -60,6 +67,13 @@ class Backend:
     as plain processes do.
     """
     ways: tuple[PortMapping, ...] = ()
+    hidden: tuple[PortMapping, ...] = ()
+    """The hidden ports that the task serves. They are not in `ways`, because an older node would publish them."""
+
+    @property
+    def mappings(self) -> tuple[PortMapping, ...]:
+        """The published ports, followed by the hidden ports."""
+        return self.ways + self.hidden
 
 
 MeshEntry: TypeAlias = NetworkPeer | PortPublisher | Backend
@@ -105,18 +119,29 @@ class MeshTable:
     def list_ports(self) -> Collection[PortKey]:
         return self._by_port.keys()
 
+    def is_hidden(self, port: PortKey) -> bool:
+        """Return True if the port is the hidden port of a route.
+
+        A service's entry overrides the entries of old tasks. If two services claim the number, it is a published port.
+        """
+        lines = self._by_port.get(port, {}).values()
+        deciding = [line for line in lines if isinstance(line, PortPublisher)] or lines
+        return bool(deciding) and all(_hides_port(line, port) for line in deciding)
+
     def get_ports_to_reserve(self) -> frozenset[PortKey]:
         """Return the published ports to reserve on this node so that other programs cannot bind them. Ports that a
-        service's own tasks bind on the node are excluded.
+        service's own tasks bind on the node are excluded, and so are hidden ports.
         """
         if self._to_reserve is None:
             local_ports = {
                 (mapping.protocol, mapping.target)
                 for line in self._entries.values()
                 if isinstance(line, PortPublisher) and line.listens_on_node
-                for mapping in line.ways
+                for mapping in line.mappings
             }
-            self._to_reserve = frozenset(self._by_port.keys() - local_ports)
+            self._to_reserve = frozenset(
+                port for port in self._by_port.keys() - local_ports if not self.is_hidden(port)
+            )
         return self._to_reserve
 
     def list_backends(self, port: PortKey) -> list[Backend]:
@@ -124,9 +149,11 @@ class MeshTable:
         others.
 
         During an update, old tasks may still have a port that their service no longer publishes. Once another service
-        publishes that port, only the new service's tasks are returned.
+        publishes that port, only the new service's tasks are returned. A task that has the number as a hidden
+        port is never behind a published port.
         """
-        lines = self._by_port.get(port, {})
+        is_hidden = self.is_hidden(port)
+        lines = {id: line for id, line in self._by_port.get(port, {}).items() if _hides_port(line, port) is is_hidden}
         holders = {id for id, line in lines.items() if isinstance(line, PortPublisher)}
         backends = [
             line
@@ -143,6 +170,10 @@ class MeshTable:
     def get_node_hosts(self) -> Mapping[NodeNumber, str]:
         """Return the host address of each node that has a number and a known address."""
         return {peer.number: peer.address for peer in self.peers.values() if peer.number and peer.address}
+
+    def list_relay_nodes(self) -> list[NodeNumber]:
+        """Return the numbers of the nodes that serve ports through the relay."""
+        return [peer.number for peer in self.peers.values() if peer.is_relay]
 
     def apply_change(self, change: MeshChange) -> set[PortKey]:
         """Apply an update from the managers, and return the ports whose backends may have changed."""
@@ -169,7 +200,7 @@ class MeshTable:
         for line in lines:
             touched.update(self._remove_entry(line.id))
             self._entries[line.id] = line
-            for mapping in line.ways:
+            for mapping in line.mappings:
                 touched.add(mapping.key)
                 self._by_port.setdefault(mapping.key, {})[line.id] = line
         if change.is_full or change.publishers or len(self._by_port) != count:
@@ -178,14 +209,20 @@ class MeshTable:
 
     def _find_node_ports(self, node: NodeNumber) -> set[PortKey]:
         lines = [line for line in self._entries.values() if isinstance(line, Backend) and line.node == node]
-        return {mapping.key for line in lines for mapping in line.ways}
+        return {mapping.key for line in lines for mapping in line.mappings}
 
     def _remove_entry(self, id: str) -> list[PortKey]:
         line = self._entries.pop(id, None)
-        keys = [] if line is None else [mapping.key for mapping in line.ways]
+        keys = [] if line is None else [mapping.key for mapping in line.mappings]
         for key in keys:
             lines = self._by_port.get(key, {})
             lines.pop(id, None)
             if not lines:
                 self._by_port.pop(key, None)
+            elif not any(isinstance(other, PortPublisher) for other in lines.values()):
+                self._to_reserve = None  # the remaining tasks now decide whether the port is hidden
         return keys
+
+
+def _hides_port(line: PortPublisher | Backend, port: PortKey) -> bool:
+    return any(mapping.key == port for mapping in line.hidden)

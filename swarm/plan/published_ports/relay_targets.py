@@ -12,11 +12,16 @@ from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_add
 from swarm.model.ids import NodeNumber
 from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
+HIDDEN_PROTOCOL = "hidden"
+"""The name that replaces `tcp` in the key of a hidden port, which the relay serves only to its own node."""
+
 
 def compute_relay_targets(
     local_number: NodeNumber, hosts: Mapping[NodeNumber, str], content: NftMapContent
 ) -> dict[tuple[str, int], list[str]]:
-    """Map each published port, such as `("tcp", 80)`, to the `host:port` addresses of the nodes that run its tasks."""
+    """Map each port, such as `("tcp", 80)` or `("hidden", 61000)`, to the `host:port` addresses of the nodes that run
+    its tasks.
+    """
     by_address = {
         get_mesh_address(number, local_number): host for number, host in hosts.items() if has_mesh_address(number)
     }
@@ -25,5 +30,7 @@ def compute_relay_targets(
         host = by_address.get(value.partition(" . ")[0]) if name is NftMap.TASKS else None
         if host is not None:
             protocol, port, _ = key.split(" . ")
+            if (NftMap.HIDDEN, f"{protocol} . {port}") in content:
+                protocol = HIDDEN_PROTOCOL
             targets_by_port.setdefault((protocol, int(port)), set()).add(f"{host}:{port}")
     return {key: sorted(targets) for key, targets in targets_by_port.items()}

@@ -6,7 +6,8 @@ obvious rules are explained inline and in docs/design/published_ports.md.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Address
 
 from swarm.model.addresses.published_ports import (
     BACKEND_MARK_BASE,
@@ -14,6 +15,8 @@ from swarm.model.addresses.published_ports import (
     MESH_DEVICE_NAME,
     MESH_SUBNET,
     MESH_TABLE_NAME,
+    PROXY_DESTINATIONS,
+    RELAY_TTL,
     TUNNEL_DEVICES,
     get_mesh_address,
     get_reply_mark,
@@ -49,6 +52,23 @@ FORWARDING_HOPS_MAX = 4
 """The maximum number of times that a packet is forwarded between nodes. Without a limit, nodes with different versions
 of the maps could pass it back and forth.
 """
+_SOURCE_MASK, _SOURCE_SHIFT = "0.0.3.252", 2
+"""The eight bits of a proxy's destination address that select the source address of its connection.
+
+The source changes every 0.8 s and recurs after 205 s, which is longer than TIME_WAIT lasts in conntrack (120 s) and in
+the task's socket table (60 s).
+"""
+
+
+def build_hidden_port_elements(local_number: NodeNumber, relay_hosts: Iterable[str]) -> dict[NftElement, str]:
+    """Return the map elements that a node needs as long as any hidden port exists: the source addresses for its proxy's
+    connections, and the host addresses of the nodes that use the relay.
+    """
+    content = {(NftMap.RELAYS, host): "" for host in relay_hosts if ":" not in host}
+    if has_mesh_address(local_number):
+        first = IPv4Address(get_mesh_address(local_number, NodeNumber(0)))
+        content |= {(NftMap.SOURCES, str(IPv4Address(at << _SOURCE_SHIFT))): str(first + at) for at in range(256)}
+    return content
 
 
 def build_peer_elements(local_number: NodeNumber, hosts: Mapping[NodeNumber, str]) -> dict[NftElement, str]:
@@ -96,12 +116,15 @@ _TUNNEL_DEVICE_LIST = ", ".join(TUNNEL_DEVICES)
 _PORT_KEY_TYPE = "type inet_proto . inet_service"
 _MESH_MAP_DECLARATIONS = (
     f"map {NftMap.PORTS} {{ {_PORT_KEY_TYPE} : verdict; }}",
+    f"map {NftMap.HIDDEN} {{ {_PORT_KEY_TYPE} : verdict; }}",
     f"map {NftMap.HERE} {{ {_PORT_KEY_TYPE} : verdict; }}",
     f"map {NftMap.ADDRESSES} {{ {_PORT_KEY_TYPE} . mark : ipv4_addr; }}",
     f"map {NftMap.TARGETS} {{ {_PORT_KEY_TYPE} . mark : inet_service; }}",
     f"map {NftMap.TASKS} {{ {_PORT_KEY_TYPE} . mark : ipv4_addr; }}",  # always empty: early versions look for it at startup
     f"map {NftMap.GATEWAYS} {{ type ipv4_addr : mark; }}",
     f"set {NftMap.CIRCLES} {{ type ipv4_addr . ipv4_addr; }}",
+    f"set {NftMap.RELAYS} {{ type ipv4_addr; }}",
+    f"map {NftMap.SOURCES} {{ type ipv4_addr : ipv4_addr; }}",
 )
 _DNAT_DESTINATION = (
     f"meta l4proto . th dport . meta mark map @{NftMap.ADDRESSES} : meta l4proto . th dport . meta mark map "
@@ -121,11 +144,15 @@ _MESH_CHAIN_DEFINITIONS = f"""\
     type nat hook prerouting priority dstnat - 10;
     iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.HERE}
     iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.PORTS} comment "the sender has yet to hear of the change"
+    iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.HIDDEN}
+    ip saddr @{NftMap.RELAYS} ip ttl {RELAY_TTL} fib daddr type local meta l4proto . th dport vmap @{NftMap.HIDDEN} \
+comment "a relay, but not a container on its node"
     iifname "swarm-*" iifname != "{STACK_BRIDGE_PREFIX}*" fib daddr . iif type local return comment "the gateway answers DNS"
     ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}
   chain own {{
     type nat hook output priority -110;
+    ip daddr 127.0.0.0/8 meta l4proto . th dport vmap @{NftMap.HIDDEN}
     ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}
   chain back {{
@@ -165,6 +192,10 @@ comment "nodes try the way to each other"
   chain leaving {{
     type nat hook postrouting priority srcnat - 10;
     ip saddr . ip daddr @{NftMap.CIRCLES} masquerade comment "a node that reaches itself by this one"
+    meta mark & {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x} ct original ip daddr {PROXY_DESTINATIONS} \
+snat to ct original ip daddr & {_SOURCE_MASK} map @{NftMap.SOURCES} comment "so that no pair of addresses and ports recurs soon"
+    iifname "{MESH_DEVICE_NAME}" oifname "{MESH_DEVICE_NAME}" ip saddr {MESH_SUBNET} masquerade \
+comment "it may go back to the sender, which drops packets from its own addresses"
     oifname != "lo" ip saddr 127.0.0.0/8 masquerade
     meta mark & {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x} meta iifkind "bridge" masquerade \
 comment "a container, known to its node alone"

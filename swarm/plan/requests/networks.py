@@ -307,10 +307,12 @@ def resolve_network_names(view: StoreView, spec: ServiceSpec, subject: str = "")
 def warn_about_unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning if the service is only on internal networks, from which the Docker Engine publishes no ports."""
     networks = [view.networks.get_by_name(use.name) for use in spec.task.networks]
-    if spec.ports and networks and all(network is not None and network.is_internal for network in networks):
+    is_reached = bool(spec.ports) or any(route.port for route in spec.routes)
+    if is_reached and networks and all(network is not None and network.is_internal for network in networks):
         names = ", ".join(use.name for use in spec.task.networks)
+        problem = "ports are not published" if spec.ports else "routes cannot reach its tasks"
         yield (
-            f"the service's ports are not published: the service is on internal networks only ({names}); add "
+            f"the service's {problem}: the service is on internal networks only ({names}); add "
             "another network with `--network-add`"
         )
 

@@ -43,7 +43,7 @@ def assign_published_ports(view: StoreView, spec: ServiceSpec, id: ServiceId | N
 
     `id` is the service being updated, or None for a new service.
     """
-    if not spec.ports:
+    if not spec.ports and not list_host_ports(spec):
         return spec
     ports = list(spec.ports)
     used = {_to_host_port(port) for port in ports} | set(list_host_ports(spec))

@@ -20,7 +20,7 @@ from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, Servic
 from swarm.model.image import abbreviate_image
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.process_limits import LIMIT_PLUGIN_TYPE, PROCESS_RUNTIME_KIND, list_cgroup_controllers
-from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.published_ports import list_host_ports, list_ingress_ports, list_mesh_ports
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.rules.validate import find_spec_problems
@@ -126,8 +126,9 @@ def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
         return
     free = sum(find_static_failure(need, node) is None for node in view.nodes())
     if isinstance(spec.mode, Global) or (isinstance(spec.mode, Replicated) and spec.mode.replicas >= free > 0):
+        ports = "published ports" if spec.ports else "ports of their routes"
         yield (
-            "an update cannot start new tasks first: the old tasks hold the published ports on every node; "
+            f"an update cannot start new tasks first: the old tasks hold the {ports} on every node; "
             "use --update-order stop-first"
         )
 
@@ -153,11 +154,13 @@ def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list
         return [
             f"no node can currently attach containers to a network; the tasks will stay pending until one can: {reason}"
         ]
-    if list_ingress_ports(spec) and not any(MESH_PLUGIN in node.description.plugins for node in view.nodes()):
+    if list_mesh_ports(spec) and not any(MESH_PLUGIN in node.description.plugins for node in view.nodes()):
         reason = (
             _explain_missing_plugin(view, MESH_PLUGIN)
             or "this requires nftables and iproute2 on a Linux node that runs as root"
         )
+        if not list_ingress_ports(spec):
+            return [f"no node can currently run tasks with routes; the tasks will stay pending until one can: {reason}"]
         return [
             f"no node can currently serve ingress ports; the tasks will stay pending until one can: {reason}; "
             "alternatively, publish the ports with `mode=host`"

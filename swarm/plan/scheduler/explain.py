@@ -13,7 +13,7 @@ from shlex import quote
 
 from attrs import evolve, frozen
 
-from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Node, Task
@@ -240,7 +240,7 @@ def _suggest_remedy(
         case Filter.NETWORKS:
             return _suggest_network_remedy(demand.need, node, host)
         case Filter.MESH:
-            return _suggest_mesh_remedy(node, host)
+            return _suggest_mesh_remedy(node, spec, host)
         case Filter.VERSION:
             return f"upgrade node {host}", 5
         case Filter.VOLUMES:
@@ -283,11 +283,13 @@ def _suggest_network_remedy(requirements: NodeRequirements, node: Node, host: st
     return "create a larger network with `swarm network create --subnet SUBNET NAME`, and attach the service to it", 6
 
 
-def _suggest_mesh_remedy(node: Node, host: str) -> tuple[str, int]:
+def _suggest_mesh_remedy(node: Node, spec: ServiceSpec, host: str) -> tuple[str, int]:
     if get_missing_plugin_reason(node.description, MESH_PLUGIN):
         return f"fix the reported problem on node {host}", 9
     if MESH_PLUGIN not in node.description.plugins:
         return f"install nftables and iproute2 on node {host}, and run the daemon as root on Linux", 10
+    if spec.routes:
+        return f"make room on one of the first {MESH_NODE_NUMBER_MAX} nodes, since only those run tasks with routes", 6
     return "publish the port with mode=host", 6
 
 

@@ -27,7 +27,7 @@ from swarm.model.placement.constraints import (
     compile_constraints,
 )
 from swarm.model.placement.resources import HostPort
-from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.published_ports import list_host_ports, list_mesh_ports
 from swarm.model.rules.limits import SPREAD_PREFERENCES_MAX
 from swarm.model.specs import (
     FIRST_PROTOCOL_VERSION,
@@ -128,9 +128,9 @@ def compute_requirements_key(
         "" if task.log_driver is None else _get_log_driver(task),
         (networks.compute_node_number_max(task), networks.requires_encryption(task)) if task.networks else None,
         FIRST_PROTOCOL_VERSION
-        if is_process and not (task.files or spec.ports or has_check)
+        if is_process and not (task.files or spec.ports or spec.routes or has_check)
         else _compute_min_version(spec, networks),
-        bool(spec.ports and list_ingress_ports(spec)),
+        bool((spec.ports or spec.routes) and list_mesh_ports(spec)),
         None
         if is_process
         else (find_refusable_privileges(spec), list_required_devices(spec), count_reserved_gpus(spec)),
@@ -170,7 +170,7 @@ def build_requirements(
         needs_tunnels=networks.requires_encryption(task),
         version=_compute_min_version(spec, networks),
         reserves=bool(reserved.nano_cpus or reserved.memory_bytes or requests),
-        is_published=bool(list_ingress_ports(spec)),
+        is_published=bool(list_mesh_ports(spec)),
         powers=find_refusable_privileges(spec),
         devices=list_required_devices(spec),
     )

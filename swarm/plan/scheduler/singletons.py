@@ -40,7 +40,14 @@ def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[s
         # This inlines `is_settled`, as `groups.py` does, because it runs for every task.
         settled = task is None or task.status.state > PENDING or task.desired > COMPLETE
         spec = None if task is None or settled else lone_spec(task)
-        if task is None or spec is None or spec.ports or key in failures or has_node_affinity(scheduler_run.view, spec):
+        if (
+            task is None
+            or spec is None
+            or spec.ports
+            or spec.routes
+            or key in failures
+            or has_node_affinity(scheduler_run.view, spec)
+        ):
             unplaced.append(key)
             continue
         if spec.task is not last_task_spec:  # equal specs in the store may be one object

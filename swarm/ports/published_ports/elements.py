@@ -67,11 +67,14 @@ def _pack_verdict(value: str) -> bytes:
 _FieldPackers = tuple[Callable[[str], bytes], ...]
 _KEY_PACKERS: Mapping[NftMap, _FieldPackers] = {
     NftMap.PORTS: (_pack_protocol, _pack_port),
+    NftMap.HIDDEN: (_pack_protocol, _pack_port),
     NftMap.HERE: (_pack_protocol, _pack_port),
     NftMap.ADDRESSES: (_pack_protocol, _pack_port, _pack_mark),
     NftMap.TARGETS: (_pack_protocol, _pack_port, _pack_mark),
     NftMap.GATEWAYS: (socket.inet_aton,),
     NftMap.CIRCLES: (socket.inet_aton, socket.inet_aton),
+    NftMap.RELAYS: (socket.inet_aton,),
+    NftMap.SOURCES: (socket.inet_aton,),
     NftMap.VIPS: (_pack_address,),
     NftMap.MEMBERS: (_pack_address, _pack_mark),
     NftMap.SELVES: (_pack_address, _pack_address),
@@ -80,6 +83,7 @@ _VALUE_PACKERS: Mapping[NftMap, _FieldPackers] = {
     NftMap.ADDRESSES: (socket.inet_aton,),
     NftMap.TARGETS: (_pack_port,),
     NftMap.GATEWAYS: (_pack_mark,),
+    NftMap.SOURCES: (socket.inet_aton,),
     NftMap.MEMBERS: (_pack_address,),
 }
 """The value encoders for the nftables maps whose values are data. Every other map either holds nftables verdicts or is

@@ -4,7 +4,8 @@ rules cannot handle.
     python -m swarm.ports.published_ports.relay [ipv6]      # started by the daemon, through `relay_process.py`
 
 The relay is used on nodes without root or `nft`. With `ipv6`, it serves only IPv6 clients, since tasks have only IPv4.
-The task sees this node as the client.
+The task sees this node as the client. The hidden port of a route, such as `"hidden 61000"`, is served only to clients
+on this node's loopback addresses.
 
 The daemon sends commands over an inherited socket. Each line is a JSON object that maps ports, such as `"tcp 80"`, to
 their new destinations, such as `["127.0.0.1:8080"]`, or to null to stop serving the port. The reply is a line with the
@@ -21,11 +22,13 @@ import resource
 import socket
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TypeAlias
 
 import trio
 
+from swarm.model.addresses.published_ports import RELAY_TTL
+from swarm.plan.published_ports.relay_targets import HIDDEN_PROTOCOL
 from swarm.ports.network.sockets import close_on_error
 
 Address: TypeAlias = tuple[str, int]
@@ -82,16 +85,19 @@ class PortRelay:
     def _open_port(self, port_key: str) -> tuple[trio.CancelScope, trio.socket.SocketType]:
         protocol, _, port = port_key.partition(" ")
         scope = trio.CancelScope()
-        if protocol == "tcp":
-            family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
-            dual = self._has_ipv6 and not self._is_ipv6_only
-            server = socket.create_server(("", int(port)), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=dual)
+        if protocol in ("tcp", HIDDEN_PROTOCOL):
+            server = self._listen_tcp(int(port)) if protocol == "tcp" else _listen_on_loopback(int(port))
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(server))
             self._clients.start_soon(self._accept_connections, port_key, scope, listener)
             return scope, listener.socket
         bound = trio.socket.from_stdlib_socket(self._bind_udp(int(port)))
         self._clients.start_soon(self._forward_datagrams, port_key, scope, bound)
         return scope, bound
+
+    def _listen_tcp(self, port: int) -> socket.socket:
+        family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
+        dual = self._has_ipv6 and not self._is_ipv6_only
+        return socket.create_server(("", port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=dual)
 
     def _bind_udp(self, port: int) -> socket.socket:
         family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
@@ -111,11 +117,15 @@ class PortRelay:
 
     async def _forward_connection(self, port_key: str, client: trio.SocketStream) -> None:
         targets = self._targets.get(port_key, [])
+        is_hidden = port_key.startswith(HIDDEN_PROTOCOL)
+        connect = _connect_to_hidden_port if is_hidden else trio.open_tcp_stream
         async with client:
+            if is_hidden and not _is_loopback_connection(client):
+                return
             for host, port in random.sample(targets, len(targets)):
                 with suppress(OSError, trio.TooSlowError):
                     with trio.fail_after(CONNECT_TIMEOUT_S):
-                        server = await trio.open_tcp_stream(host, port)
+                        server = await connect(host, port)
                     await _splice(client, server)
                     return
 
@@ -175,6 +185,41 @@ class UdpSession:
                 self.scope.deadline = trio.current_time() + UDP_IDLE_TIMEOUT_S
         if sessions.get(self.client) is self:
             del sessions[self.client]
+
+
+def _listen_on_loopback(port: int) -> socket.socket:
+    """Return a socket that listens at every IPv4 loopback address.
+
+    A socket cannot be bound to a range, so it is bound to the loopback device. Before Linux 5.7 that needs root. The
+    caller must therefore check each connection with `_is_loopback_connection`.
+    """
+    with close_on_error(socket.socket(socket.AF_INET, socket.SOCK_STREAM)) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
+        if sys.platform == "linux":
+            with suppress(PermissionError):
+                server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        server.bind(("0.0.0.0", port))
+        server.listen(LISTEN_BACKLOG)
+    return server
+
+
+def _is_loopback_connection(client: trio.SocketStream) -> bool:
+    """Return True if both ends of the connection have loopback addresses."""
+    try:
+        return all(host.startswith("127.") for host, _ in (client.socket.getsockname(), client.socket.getpeername()))
+    except OSError:  # the client has already reset the connection
+        return False
+
+
+async def _connect_to_hidden_port(host: str, port: int) -> trio.SocketStream:
+    """Connect to a hidden port of another node, with the TTL by which that node recognizes a relay."""
+    server = trio.socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    with ExitStack() as on_failure:
+        on_failure.enter_context(server)
+        server.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, RELAY_TTL)
+        await server.connect((host, port))
+        on_failure.pop_all()
+    return trio.SocketStream(server)
 
 
 async def _splice(client: trio.SocketStream, server: trio.SocketStream) -> None:

@@ -13,7 +13,7 @@ import trio
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftElement, NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.relay_targets import compute_relay_targets
+from swarm.plan.published_ports.relay_targets import HIDDEN_PROTOCOL, compute_relay_targets
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.published_ports.data_plane import MeshTopology
 from swarm.ports.published_ports.relay_process import RelayProcess
@@ -58,7 +58,10 @@ class RelayPlane:
         return {}
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
-        return {(PortProtocol(protocol), port): reason for (protocol, port), reason in self._unavailable_ports.items()}
+        return {
+            (PortProtocol.TCP if protocol == HIDDEN_PROTOCOL else PortProtocol(protocol), port): reason
+            for (protocol, port), reason in self._unavailable_ports.items()
+        }
 
     async def is_listening(self, address: str, port: int) -> bool:
         """Return True without probing, since no task on this node serves published ports."""

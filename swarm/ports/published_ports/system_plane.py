@@ -57,7 +57,17 @@ _RESERVED_PROTOCOLS = (PortProtocol.TCP, PortProtocol.UDP)
 _MESH_RULE_TABLE = RuleTable(
     "ip",
     MESH_TABLE_NAME,
-    (NftMap.PORTS, NftMap.HERE, NftMap.ADDRESSES, NftMap.TARGETS, NftMap.GATEWAYS, NftMap.CIRCLES),
+    (
+        NftMap.PORTS,
+        NftMap.HIDDEN,
+        NftMap.HERE,
+        NftMap.ADDRESSES,
+        NftMap.TARGETS,
+        NftMap.GATEWAYS,
+        NftMap.CIRCLES,
+        NftMap.RELAYS,
+        NftMap.SOURCES,
+    ),
 )
 
 
@@ -131,6 +141,9 @@ class SystemDataPlane:
 
     async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
         async with self._update_lock:
+            # A number that is no longer published must be closed to IPv6 clients before it can become a hidden port.
+            if _list_port_keys(old_content) - _list_port_keys(new_content):
+                await self._update_ipv6_relay()
             more = await change_elements(old_content, new_content)
             self._size = evolve(self._size, elements=self._size.elements + more)
             if _list_port_keys(old_content) != _list_port_keys(new_content):

@@ -19,11 +19,12 @@ from swarm.testing.doubles.data_plane import MemoryDataPlane
 
 
 def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) -> str:
-    """Describe the first published port that does not route to exactly its tasks, or return "" if all are correct.
+    """Describe the first published or hidden port that does not route to exactly its tasks, or return "" if all are correct.
 
     `planes` holds the data plane of each host to check, by node ID.
     """
-    behind = _list_backends(store)
+    hidden = _list_hidden_backends(store)
+    behind = hidden | _list_backends(store)
     for node_id, plane in planes.items():
         node = store.node(node_id)
         if node is None:
@@ -37,9 +38,11 @@ def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) 
         if plane.place is None or plane.place.me != node.number:
             return f"node {node_id} has node number {node.number}, but its routing mesh is configured as {plane.place}"
         for port, tasks in behind.items():
+            if port in hidden and (NftMap.PORTS, f"tcp . {port}") in plane.content:
+                return f"hidden port {port} is published on node {node_id}"
             expected, actual = (
                 _count_expected_targets(store, node.number, port, tasks),
-                _count_actual_targets(plane, port),
+                _count_actual_targets(plane, NftMap.HIDDEN if port in hidden else NftMap.PORTS, port),
             )
             if actual != expected:
                 return f"port {port} on node {node_id} routes to {dict(actual)}, expected {dict(expected)}"
@@ -55,6 +58,18 @@ def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
         for port in () if spec is None else spec.ports:
             if port.mode is PublishMode.INGRESS and task.is_live and task.status.state is TaskState.RUNNING:
                 backends[port.published].append((task, port))
+    return backends
+
+
+def _list_hidden_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
+    """Return the running tasks behind each hidden port. A task serves the routes of its own revision."""
+    routes = [route for service in store.services() for route in service.spec.routes]
+    backends: dict[int, list[tuple[Task, Port]]] = {route.hidden_port: [] for route in routes if route.hidden_port}
+    for task in store.tasks():
+        spec = store.spec_of(task)
+        if spec is not None and task.is_live and task.status.state is TaskState.RUNNING:
+            for number, target in {route.hidden_port: route.port for route in spec.routes if route.hidden_port}.items():
+                backends.setdefault(number, []).append((task, Port(target, number)))
     return backends
 
 
@@ -77,11 +92,11 @@ def _count_expected_targets(
     return targets
 
 
-def _count_actual_targets(data_plane: MemoryDataPlane, port: int) -> Counter[str]:
+def _count_actual_targets(data_plane: MemoryDataPlane, verdicts: NftMap, port: int) -> Counter[str]:
     """Count the targets that the nftables rules route a published port to. The port's nftables verdict encodes how many
     entries of the task map are in use.
     """
-    verdict = data_plane.content.get((NftMap.PORTS, f"tcp . {port}"), DROP_VERDICT)
+    verdict = data_plane.content.get((verdicts, f"tcp . {port}"), DROP_VERDICT)
     if verdict == DROP_VERDICT:
         return Counter()
     picked = range(int(verdict.rpartition("-")[2]))

@@ -22,8 +22,8 @@ from swarm.testing.doubles.data_plane import MemoryDataPlane
 from tests.actors.agent.world import Highest
 
 NODES = (NetworkPeer(NodeId("n1"), "10.0.0.1", NodeNumber(1)), NetworkPeer(NodeId("n2"), "10.0.0.2", NodeNumber(2)))
-PORTS = (PortMapping(HIDDEN_FIRST, 8000), PortMapping(8080, 80))
-LOCAL = Backend("a", ServiceId("s"), NodeNumber(1), "172.17.0.2", PORTS)
+HIDDEN, PUBLISHED = (PortMapping(HIDDEN_FIRST, 8000),), (PortMapping(HIDDEN_FIRST + 1, 80),)
+LOCAL = Backend("a", ServiceId("s"), NodeNumber(1), "172.17.0.2", PUBLISHED, HIDDEN)
 REMOTE = evolve(LOCAL, id="b", node=NodeNumber(2))
 
 
@@ -52,7 +52,9 @@ async def start_node_with_deaf_tasks() -> AsyncIterator[Node]:
             "mesh", lambda: Mesh(NODES[0].id, node.plane, resolve, MeshTable(), Highest(), Underlay(), notify, report)
         )
         await node.mesh.tell(
-            PortsAssigned(MeshChange(True, NODES, (PortPublisher("s", "web", PORTS),), (LOCAL, REMOTE)))
+            PortsAssigned(
+                MeshChange(True, NODES, (PortPublisher("s", "web", PUBLISHED, hidden=HIDDEN),), (LOCAL, REMOTE))
+            )
         )
         yield node
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.actors.published_ports.exclusions import READINESS_TIMEOUT_S, PortReservations
 from swarm.actors.published_ports.mesh import (
@@ -21,7 +21,13 @@ from swarm.actors.published_ports.mesh import (
     UPDATE_INTERVAL_MIN_S,
     Mesh,
 )
-from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, SetNftElements, WaitForMeshSync
+from swarm.actors.published_ports.messages import (
+    HiddenPortStatus,
+    LeaveMesh,
+    PortsAssigned,
+    SetNftElements,
+    WaitForMeshSync,
+)
 from swarm.actors.tunnel.messages import Underlay
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
 from swarm.model.states import PortProtocol
@@ -55,6 +61,7 @@ class Node:
     underlay: Underlay = field(factory=Underlay)
     ref: Ref = field(init=False)
     describe: Callable[[], None] = lambda: None
+    hidden: HiddenPortStatus = field(factory=HiddenPortStatus)
 
     @asynccontextmanager
     async def life(self) -> AsyncIterator[None]:
@@ -62,7 +69,17 @@ class Node:
         async with open_scope("agent") as scope:
             self.ref = await scope.start(
                 "mesh",
-                lambda: Mesh(ME, self.plane, self.address_of, self.table, Highest(), self.underlay, self.describe),
+                lambda: Mesh(
+                    ME,
+                    self.plane,
+                    self.address_of,
+                    self.table,
+                    Highest(),
+                    self.underlay,
+                    self.describe,
+                    None,
+                    self.hidden,
+                ),
             )
             yield
 
@@ -117,6 +134,54 @@ async def test_packets_are_dropped_not_refused_while_the_only_task_is_replaced(a
         assert node.port == "drop"
         await trio.sleep(2)
         assert node.port == "refused"
+
+
+HIDDEN = (PortMapping(61000, 80),)
+ROUTED = PortPublisher("s", "web", hidden=HIDDEN)
+
+
+async def test_hidden_port_is_neither_published_nor_reserved(autojump_clock: Any) -> None:
+    node = Node(MemoryDataPlane(work_s=1))
+    relay = NetworkPeer(NodeId("n4"), "10.0.0.4", NodeNumber(4), is_relay=True)
+    async with node.life():
+        task = evolve(OTHER, ways=(), hidden=HIDDEN)
+        await node.ref.tell(PortsAssigned(MeshChange(True, (*NODES, relay), (ROUTED,), (task,))))
+        await trio.sleep(0.5)
+        assert not node.hidden.ready, "the tables are still being written"
+        await trio.sleep(5)
+        assert node.hidden.ready == {61000} and not node.plane.wanted
+        assert node.plane.content[NftMap.HIDDEN, "tcp . 61000"] == "goto pick-1"
+        assert [key for name, key in node.plane.content if name in (NftMap.PORTS, NftMap.RELAYS)] == ["10.0.0.4"]
+        await node.tell(gone=("b", "s"))
+        await trio.sleep(5)
+        assert node.plane.place is None and not node.hidden.ready
+
+
+async def test_hidden_port_is_reported_empty_after_the_grace_period_and_keeps_dropping(autojump_clock: Any) -> None:
+    node = Node()
+    async with node.life():
+        await node.ref.tell(PortsAssigned(MeshChange(True, NODES, (ROUTED,))))
+        for _ in ("before the first task", "after the last task"):
+            await trio.sleep(NO_BACKEND_GRACE_S - 1)
+            assert (node.hidden.ready, node.hidden.empty) == ({61000}, set())
+            await trio.sleep(2)
+            assert node.hidden.empty == {61000} and node.plane.content[NftMap.HIDDEN, "tcp . 61000"] == "drop"
+            await node.tell(evolve(OTHER, ways=(), hidden=HIDDEN))
+            await trio.sleep(1)
+            assert not node.hidden.empty
+            await node.tell(gone=("b",))
+
+
+async def test_new_task_gets_no_routed_requests_until_it_listens(autojump_clock: Any) -> None:
+    node = Node(MemoryDataPlane(silent={OWN.address}))
+    async with node.life():
+        await node.ref.tell(PortsAssigned(MeshChange(True, NODES, (ROUTED,))))
+        await node.tell(evolve(OWN, ways=(), hidden=HIDDEN))
+        await trio.sleep(2)
+        assert node.plane.content[NftMap.HIDDEN, "tcp . 61000"] == "drop"
+        node.plane.silent.clear()
+        await trio.sleep(1)
+        assert node.plane.content[NftMap.HIDDEN, "tcp . 61000"] == "goto pick-1"
 
 
 async def test_catch_up_returns_once_the_tables_include_earlier_changes(autojump_clock: Any) -> None:

@@ -18,7 +18,7 @@ from swarm.actors.networks.networks import NetworksActor
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.published_ports.closed_ports import ClosedPortReport
 from swarm.actors.published_ports.mesh import Mesh
-from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, WaitForMeshSync
+from swarm.actors.published_ports.messages import HiddenPortStatus, LeaveMesh, PortsAssigned, WaitForMeshSync
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.capabilities import LoadBalancing, Networking
@@ -215,10 +215,11 @@ class MeshKeeper:
         entropy: Entropy,
         underlay: Underlay,
         refresh_description: Callable[[], None],
+        hidden_ports: HiddenPortStatus | None = None,
     ) -> None:
         """Initialize the keeper. `refresh_description` is called to send the managers a new description of this node."""
         self.closed_ports = ClosedPortReport()
-        more = MeshTable(), entropy, underlay, refresh_description, self.closed_ports
+        more = MeshTable(), entropy, underlay, refresh_description, self.closed_ports, hidden_ports
         self._make = None if data_plane is None else partial(Mesh, node_id, data_plane, resolve_host, *more)
         self._actor: Ref | None = None
 

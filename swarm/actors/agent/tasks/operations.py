@@ -35,7 +35,7 @@ from swarm.executors.guarded import force_stop_task
 from swarm.executors.leased import LeasedController
 from swarm.model.ids import Instant
 from swarm.model.objects import TaskStatus
-from swarm.model.published_ports import list_ingress_ports
+from swarm.model.published_ports import list_mesh_ports
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.task_step import (
     TaskOperation,
@@ -237,7 +237,7 @@ class TaskOperations:
         """Wait until no node routes traffic to the task."""
         async with trio.open_nursery() as nursery:
             # Other nodes let this node choose among its own tasks, so only the local tables must be updated.
-            if list_ingress_ports(self._workload.spec):
+            if list_mesh_ports(self._workload.spec):
                 nursery.start_soon(self._ports.mesh.catch_up)
             if self._workload.spec.task.networks and status.addresses:
                 nursery.start_soon(self._ports.networks.wait_for_deregistration, self._workload.task_id)

@@ -34,7 +34,7 @@ from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
 from swarm.model.objects import TaskStatus
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
-from swarm.model.published_ports import list_ingress_ports
+from swarm.model.published_ports import list_mesh_ports
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
     TaskOperation,
@@ -350,7 +350,7 @@ class TaskActor(Actor):
         with suppress(ValueError):  # Only older managers accept an invalid value for this label.
             if (chosen_s := parse_stop_delay_s(self.workload.spec.labels)) is not None:
                 return chosen_s
-        return STOP_SIGNAL_DELAY_S if self.status.addresses or list_ingress_ports(self.workload.spec) else 0.0
+        return STOP_SIGNAL_DELAY_S if self.status.addresses or list_mesh_ports(self.workload.spec) else 0.0
 
     def _cancel_operation(self) -> None:
         run, self._run = self._run, None
