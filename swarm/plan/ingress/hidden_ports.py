@@ -86,6 +86,9 @@ def _map_reusable_numbers(view: StoreView, service: Service | None, inherited: M
     for spec in reversed(specs):
         for port in list_hidden_ports(spec):
             ports.setdefault(port.published, set()).add(port.target)
+    for revision in reversed([*view.revisions_of(service.id)]):  # so that a rollback gets its old numbers back
+        for port in list_hidden_ports(revision.spec):
+            ports.setdefault(port.published, {port.target})
     # Later entries win, so the numbers of the newest spec take precedence.
     return {min(targets): number for number, targets in reversed(ports.items()) if len(targets) == 1}
 
