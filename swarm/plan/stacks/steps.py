@@ -59,8 +59,8 @@ def plan_steps(
     # A service that is removed normally keeps serving until the end, unless its successor needs its published port.
     ports = {port for spec in declaration.services for port in _list_port_keys(spec)}
     has_routes = any(spec.routes for spec in declaration.services)
-    if has_routes:
-        ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports}
+    occupied = {number for spec in declaration.services for number in list_occupied_tcp_ports(spec)}
+    ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports if has_routes or number in occupied}
     reason = "not in the restored release" if is_restoring else "no longer in the file"
     removals = [
         ReleaseStep(
@@ -98,8 +98,9 @@ def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
 
 def _list_released_ports(spec: ServiceSpec, inventory: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
     """Return the protocol and number of each port that may become available to others when this service is removed."""
-    stops_proxies, occupied = spec.routes and not do_routes_remain, list_occupied_tcp_ports(spec)
-    for_proxies = [number for number in inventory.proxy_ports if stops_proxies or number in occupied]
+    # A service that gives way to routes frees the proxies' ports, and so do routes that give way to such a service.
+    freed = list_occupied_tcp_ports(spec) if do_routes_remain else inventory.proxy_ports if spec.routes else ()
+    for_proxies = [number for number in inventory.proxy_ports if number in freed]
     return [*_list_port_keys(spec), *((PortProtocol.TCP.value, number) for number in for_proxies)]
 
 
