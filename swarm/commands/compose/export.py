@@ -11,6 +11,7 @@ from typing import Any
 
 import yaml
 
+from swarm.commands.compose.routes import ROUTES_KEY, export_route
 from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits
 from swarm.model.labels import STACK_IMAGE_LABEL as STACK_IMAGE_LABEL
@@ -91,8 +92,10 @@ def build_compose_file(
         },
     }
     for kind in FileKind:
-        names = sorted({use.name for spec in services for use in spec.task.files if use.kind is kind})
-        tree[f"{kind}s"] = {name: {"external": True} for name in names}
+        names = {use.name for spec in services for use in spec.task.files if use.kind is kind}
+        if kind is FileKind.SECRET:
+            names |= {route.auth for spec in services for route in spec.routes if route.auth}
+        tree[f"{kind}s"] = {name: {"external": True} for name in sorted(names)}
     document: YamlMapping = _escape_dollars(_drop_empty(tree))
     return document
 
@@ -224,6 +227,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
             "network_mode": ("host" if is_on_host else "bridge") if not networks else None,
             "networks": networks,
             "ports": [_export_port(port) for port in spec.ports],
+            ROUTES_KEY: [export_route(route) for route in spec.routes],
             "depends_on": {
                 _strip_stack_prefix(stack, needed.service): _export_dependency(needed)
                 for needed in spec.after

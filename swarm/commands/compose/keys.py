@@ -123,6 +123,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             gpus="`all`, or the number of GPUs that each task reserves",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
+                "x-routes": "the [hosts](#routes) under which the service is served over HTTPS",
                 "x-autoscale": "the service [scales automatically](scaling.md)",
                 "x-time-limit": "a duration: a job's run that takes longer [is stopped and fails](services.md#time-limit)",
                 "x-at-most-one": "a task [never runs concurrently with its replacement](at-most-one.md)",
@@ -166,6 +167,16 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_rejected("isolation", "Linux supports only `default`", accepted_value="default"),
         **_mark_rejected("cgroup_parent cgroupns_mode mac_address", _UNAVAILABLE_NOTE, is_ignored_by_docker_swarm=True),
     },
+    "services.NAME.x-routes[]": _mark_supported(
+        "host path",
+        port="the port on which the tasks listen",
+        protocol="`http`, or `h2c` for gRPC",
+        share="the percentage of another service's route that this service receives",
+        auth="one of the file's `secrets`, with `user:password` lines",
+        allow="a client address range, or a list of them",
+        redirect="another host, instead of `port`",
+        tls="`off` for plain HTTP",
+    ),
     "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
     "services.NAME.depends_on.SERVICE": _mark_supported(
         "required",

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.commands.common import parse
 from swarm.commands.common.autoscale import clamp_replicas
-from swarm.commands.compose import attachments, cron, deploy, network_mode, order, scaling
+from swarm.commands.compose import attachments, cron, deploy, network_mode, order, routes, scaling
 from swarm.commands.compose.blame import find_error_cause
 from swarm.commands.compose.scope import ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
@@ -19,7 +19,7 @@ from swarm.commands.compose.source.variables import NOT_UTF8_MESSAGE, is_valid_u
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue, parse_integer
 from swarm.executors import template
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
-from swarm.model.labels import STACK_LABEL
+from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
     NO_ENTRYPOINT,
@@ -77,6 +77,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         deploy_fields["mode"], deploy_fields.get_with_alias("replicas", fields["scale"], parse_integer)
     )
     labels = deploy_fields["labels"].read_mapping()
+    labels.pop(ROUTES_LABEL, None)
     schedule = cron.parse_schedule(fields, labels, deploy_fields["labels"])
     if schedule is not None:
         mode = compute_scheduled_mode(mode, labels)
@@ -112,6 +113,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         time_limit_s=fields[cron.TIME_LIMIT_KEY].read(parse.parse_duration_s, None),
         autoscale=scaling.parse_autoscale(fields[scaling.AUTOSCALE_KEY]),
         at_most_one=fields[scaling.AT_MOST_ONE_KEY].read_bool(),
+        routes=routes.parse_routes(fields, deploy_fields, scope),
     )
     return spec if "replicas" in deploy_fields or "scale" in fields else clamp_replicas(spec)
 

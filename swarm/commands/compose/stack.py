@@ -130,6 +130,7 @@ def read_stack(
     # Only the networks and external objects that a service uses are created or required.
     used = {("network", use.name) for spec in specs for use in spec.task.networks}
     used |= {(use.kind.value, use.name) for spec in specs for use in spec.task.files}
+    used |= {(FileKind.SECRET.value, route.auth) for spec in specs for route in spec.routes if route.auth}
     return Stack(
         name,
         networks=tuple(

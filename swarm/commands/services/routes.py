@@ -6,8 +6,7 @@ from attrs import evolve
 
 from swarm.commands.services.flag_values import Flags, apply_list_flags
 from swarm.model.ingress.label import apply_routes_label
-from swarm.model.ingress.names import normalize_host, normalize_route_path
-from swarm.model.ingress.syntax import parse_route, split_route
+from swarm.model.ingress.syntax import get_route_address, parse_route, split_route
 from swarm.model.labels import ROUTES_LABEL
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.text.quote import quote_input
@@ -34,5 +33,4 @@ def _matches_route(text: str, route: Route) -> bool:
         values = dict(split_route(text))
     except ValueError as error:
         raise ValueError(f"--route-rm {quote_input(text)}: {error}") from None
-    address = normalize_host(values.get("host", "")) + normalize_route_path(values.get("path", ""))
-    return address == route.address and values.get("port") in (None, str(route.port))
+    return get_route_address(values) == route.address and values.get("port") in (None, str(route.port))

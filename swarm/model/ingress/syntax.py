@@ -12,7 +12,7 @@ No valid value contains a comma, an equals sign or whitespace, so the syntax nee
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from swarm.model.ingress.names import normalize_address_range, normalize_host, normalize_route_path
 from swarm.model.rules.route_rules import SHARE_MAX, SHARE_MIN, find_route_problem
@@ -60,6 +60,11 @@ def _split_short_form(text: str) -> list[tuple[str, str]]:
         raise ValueError("the port comes last: write HOST/PATH:PORT")
     host, slash, path = address.partition("/")
     return [("host", host), *([("path", slash + path)] if slash else []), *([("port", port)] if colon else [])]
+
+
+def get_route_address(values: Mapping[str, str]) -> str:
+    """Return the `Route.address` of the route with these keys and values, which need not be complete or valid."""
+    return normalize_host(values.get("host", "")) + normalize_route_path(values.get("path", ""))
 
 
 def build_route(pairs: Iterable[tuple[str, str]]) -> Route:

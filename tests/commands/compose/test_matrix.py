@@ -31,6 +31,7 @@ AROUND = {
         configs: {own: {content: c}}, secrets: {theirs: {environment: KEY}}
     }""",
     "services.NAME": "{image: nginx}",
+    "services.NAME.x-routes[]": "{host: a.example, port: 80}",
     "services.NAME.x-autoscale": "{replicas: 1..5, metrics: [cpu=70%]}",
     f"{GPU}.discrete_resource_spec": "{kind: gpu, value: 1}",
     "services.NAME.x-schedule": "{times: '@daily'}",
@@ -75,7 +76,12 @@ VALUES: dict[str, str] = {
         mem_reservation: 64m, pids_limit: 9, scale: 2, restart: no, shm_size: 64m, ports: ['80:80'], network_mode: host,
         dns: 192.0.2.53, dns_search: [a.example], dns_opt: ['timeout:1'], pid: host, oom_score_adj: 9,
         devices: [/dev/fuse], privileged: true, ipc: host, uts: host, userns_mode: host, cgroup: host, runtime: runsc, gpus: all,
-        extends: other, build: ., depends_on: [other], x-at-most-one: true, x-time-limit: 1m
+        extends: other, build: ., depends_on: [other], x-at-most-one: true, x-time-limit: 1m,
+        x-routes: ['a.example:80']
+    }""",
+    "services.NAME.x-routes[]": """{
+        host: b.example, path: /api, port: 81, protocol: h2c, share: 10, auth: theirs, allow: [10.0.0.0/8], tls: off,
+        redirect: c.example
     }""",
     "services.NAME.x-autoscale": "{replicas: 1..6, metrics: [cpu=80%]}",
     "services.NAME.depends_on.SERVICE": "{condition: service_healthy, required: false, restart: true}",
@@ -152,6 +158,7 @@ VALUES: dict[str, str] = {
 WITHOUT_EFFECT = {("", "version")}
 REFUSES_OTHERS = {
     ("services.NAME", "memswap_limit"),
+    ("services.NAME.x-routes[]", "redirect"),
     ("services.NAME.env_file[]", "format"),
     ("services.NAME.volumes[].volume", "subpath"),
     ("services.NAME.deploy.resources.reservations.devices[]", "capabilities"),
@@ -165,8 +172,8 @@ REFUSES_OTHERS = {
 }
 """Keys whose test value causes an error, which proves that the key is parsed.
 
-The errors are an undeclared name, two sources for the same content, a swap limit without a memory limit, and a subpath
-of an anonymous volume.
+The errors are an undeclared name, two sources for the same content, a swap limit without a memory limit, a subpath
+of an anonymous volume, and a redirect with a port.
 """
 
 KEYS = [(section, key) for section, keys in SECTIONS.items() for key in keys if f"{section}.{key}" not in SECTIONS]

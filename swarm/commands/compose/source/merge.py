@@ -11,6 +11,7 @@ from posixpath import join
 from typing import TypeAlias
 
 from swarm.commands.compose.source.text import MergeTag, SourceText, Value
+from swarm.model.ingress.syntax import get_route_address, split_route
 
 _LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config"})
 """The keys whose lists are replaced instead of appended to. `config` holds a network's addresses."""
@@ -24,6 +25,7 @@ _HOSTS_KEY = "extra_hosts"
 """The `extra_hosts` key. Its entries are merged as a list even when written as a mapping, because a hostname may have
 several addresses.
 """
+_ROUTES_KEY = "x-routes"
 _DRIVER_KEY = SourceText("driver")
 
 
@@ -33,6 +35,8 @@ def merge_values(base: Value, override: Value, key: str = "") -> Value:
         return override
     if base is None or override is None:
         return base if override is None else override
+    if key == _ROUTES_KEY and (isinstance(base, list) or isinstance(override, list)):
+        return _merge_routes(base, override)
     if key in _STRING_OR_LIST_KEYS:
         base, override = _convert_to_list(base), _convert_to_list(override)
     elif key in MAPPING_OR_LIST_KEYS:
@@ -91,6 +95,16 @@ def _deduplicate(items: list[Value], key: str) -> list[Value]:
         name = name_of(item) if name_of else item if isinstance(item, SourceText) else None
         unique[index if name is None else name] = item
     return list(unique.values())
+
+
+def _merge_routes(base: Value, override: Value) -> list[Value]:
+    """Append the routes of `override`, each of which replaces the route of `base` with the same host and path.
+
+    Duplicates within one file are kept, so that they are reported. Dropping one could drop its access rules.
+    """
+    earlier, later = (value if isinstance(value, list) else [value] for value in (base, override))
+    replaced = {_get_route_key(item) for item in later} - {None}
+    return [*(item for item in earlier if _get_route_key(item) not in replaced), *later]
 
 
 def _convert_to_mapping(value: Value) -> Value:
@@ -158,6 +172,16 @@ def _get_device_key(value: Value) -> _MergeKey:
         return (target,) if isinstance(target, SourceText) else None
     paths = [part for part in value.split(":") if part.startswith("/")] if isinstance(value, SourceText) else []
     return (paths[-1],) if paths else None
+
+
+def _get_route_key(value: Value) -> _MergeKey:
+    """Return a route's host and path."""
+    if isinstance(value, dict):
+        return (get_route_address({key: text for key, text in value.items() if isinstance(text, SourceText)}),)
+    try:
+        return (get_route_address(dict(split_route(value))),) if isinstance(value, SourceText) else None
+    except ValueError:
+        return None  # Invalid; reported later, when the value is parsed.
 
 
 def _get_tmpfs_key(value: Value) -> _MergeKey:
