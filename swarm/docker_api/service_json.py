@@ -17,6 +17,7 @@ from swarm.docker_api.fields.service import (
 from swarm.docker_api.object_index import ObjectIndex, derive_network_id
 from swarm.docker_api.times import format_api_timestamp, render_object_meta
 from swarm.model.addresses.subnets import get_virtual_address
+from swarm.model.ingress.label import add_routes_label
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
 from swarm.model.states import UpdateState
@@ -110,7 +111,7 @@ def render_placeholder_service(service: Service) -> dict[str, Any]:
     """Return minimal JSON for a service that cannot be rendered, so that clients can still see it and remove it."""
     spec = {
         "Name": service.spec.name,
-        "Labels": service.spec.labels,
+        "Labels": add_routes_label(service.spec),
         "TaskTemplate": {"ContainerSpec": {"Image": PLACEHOLDER_IMAGE}},
         "Mode": {"Replicated": {"Replicas": 0}},
     }

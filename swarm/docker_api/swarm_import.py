@@ -121,6 +121,7 @@ def _convert_service(spec: Mapping[str, Any], names: _DockerSwarmNames) -> Impor
         # The counter only serves to replace existing tasks, and the new service has none.
         parsed = evolve(parsed, task=evolve(parsed.task, force_update=0))
         uses = {kind: [use.name for use in parsed.task.files if use.kind is kind] for kind in FileKind}
+        uses[FileKind.SECRET] += [route.auth for route in parsed.routes if route.auth]
         return ImportableService(
             parsed,
             tuple(

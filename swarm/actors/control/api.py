@@ -91,6 +91,9 @@ def prepare_requested_spec(
     """
     restored = requested_spec = request.spec
     if current_service is not None:
+        if isinstance(request, api.UpdateService) and not (request.supports_routes or requested_spec.routes):
+            # An older client drops the routes when it reads the spec, so their absence is not a request to remove them.
+            requested_spec = evolve(requested_spec, routes=current_service.spec.routes)
         history = (revision.spec for revision in view.revisions_of(current_service.id))
         restored = restore_hidden_fields(find_user(view, author), requested_spec, current_service.spec, history)
     elif get_registry_auth(requested_spec) in (

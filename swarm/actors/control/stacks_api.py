@@ -83,6 +83,8 @@ class StacksApi(OperatorApiActor):
         )
 
         def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
+            if not request.supports_routes:
+                _refuse_route_removal(self._local_view(), declaration)
             return validation.propose_deploy(scratch, draft, declaration, request.prune, checks, self._manager.entropy)
 
         draft = Release(declaration.name, 0, ReleaseKind.DEPLOY, author, on_failure=request.on_failure)
@@ -244,6 +246,20 @@ class StacksApi(OperatorApiActor):
         await stream_progress(
             self._store, self._clock, sink, is_relevant, describe, lambda progress: not progress.release.is_running
         )
+
+
+def _refuse_route_removal(view: StoreView, declaration: StackDeclaration) -> None:
+    """Raise PRECONDITION if the deploy would remove routes only because its client is too old to read `x-routes`."""
+    if any(spec.routes for spec in declaration.services):
+        return
+    for spec in declaration.services:
+        service = view.get_service_by_name(spec.name)
+        if service is not None and service.spec.routes:
+            raise SwarmError(
+                ErrorCode.PRECONDITION,
+                f"service {spec.name} has routes, which this version of the swarm command would remove",
+                {"hint": "upgrade swarm on the machine where you run the command"},
+            )
 
 
 def _authorize_step(author: str, view: StoreView, step: ReleaseStep, declaration: StackDeclaration) -> None:

@@ -132,10 +132,13 @@ REQUEST_ALLOW_LIST = AllowList({
     **SPEC_FIELD_RULES,
     # The rules below resolve `who` and `id`, and compare a service's `spec` with the one that it replaces.
     control.CreateService: allow_fields("spec plan_only message"),
-    control.UpdateService: allow_fields("id version spec plan_only message"),
+    control.UpdateService: allow_fields("id version spec plan_only message supports_routes"),
     control.RollbackService: allow_fields("who to_revision message"),
     control.RemoveService: allow_fields("who"),
-    stacks.DeployStack: {"declaration": _DECLARATION_RULE, **allow_fields("prune plan_only message on_failure timeout_s upload")},
+    stacks.DeployStack: {
+        "declaration": _DECLARATION_RULE,
+        **allow_fields("prune plan_only message on_failure timeout_s upload supports_routes"),
+    },
     stacks.UploadStackFragment: {"declaration": _DECLARATION_RULE, "upload": UNRESTRICTED_RULE},
     **{
         cls: dict.fromkeys(fields_dict(cls), _DECLARATION_RULE)

@@ -169,7 +169,9 @@ def update_service_spec(
     def build_request() -> UpdateService:
         service = context.ask(GetService(name_or_id)).service
         with report_usage_errors():
-            return UpdateService(service.id, service.version, change_spec(service.spec), plan_only=plan_only)
+            return UpdateService(
+                service.id, service.version, change_spec(service.spec), plan_only=plan_only, supports_routes=True
+            )
 
     return context.update_with_retry(build_request)
 

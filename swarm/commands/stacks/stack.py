@@ -110,7 +110,12 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         plan=options.plan,
     ).to_declaration()
     request = DeployStack(
-        declaration, options.prune, options.plan, on_failure=options.on_failure, timeout_s=wait.timeout_s or 0.0
+        declaration,
+        options.prune,
+        options.plan,
+        on_failure=options.on_failure,
+        timeout_s=wait.timeout_s or 0.0,
+        supports_routes=True,
     )
     result = releases.send_deploy(context, request)
     if isinstance(result, releases.ReleasesUnavailable):

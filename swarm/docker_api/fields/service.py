@@ -37,6 +37,7 @@ from swarm.docker_api.json_field import JsonField
 from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.docker_api.sizes import check_service_size
 from swarm.model.canonical_form import keep_stored_notation
+from swarm.model.ingress.label import add_routes_label, apply_routes_label
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
@@ -306,10 +307,27 @@ ENDPOINT_SECTION = SectionConverter(
         FieldMapping("Ports", "ports", ListConverter(PORT_SECTION, lambda port: (port.target, port.protocol))),
     )
 )
+
+
+@frozen
+class ServiceLabelsConverter:
+    """The converter for a service's labels, among which Docker clients see its routes as `swarm.routes`."""
+
+    def show(self, value: ServiceSpec, names: NameTranslator) -> Json:
+        return STRING_MAP_CONVERTER.show(add_routes_label(value), names)
+
+    def read(self, json_field: JsonField, current: ServiceSpec, names: NameTranslator) -> ServiceSpec:
+        labels = STRING_MAP_CONVERTER.read(json_field, add_routes_label(current), names)
+        try:
+            return apply_routes_label(current, labels)
+        except ValueError as error:
+            json_field.refuse(str(error))
+
+
 SERVICE_SECTION = SectionConverter(
     (
         FieldMapping("Name", "name", STRING_CONVERTER, always=True),
-        FieldMapping("Labels", "labels", STRING_MAP_CONVERTER, always=True),
+        FieldMapping("Labels", "", ServiceLabelsConverter(), always=True),
         FieldMapping("TaskTemplate", "task", TASK_TEMPLATE_SECTION),
         FieldMapping("Mode", "mode", ModeConverter()),
         FieldMapping("UpdateConfig", "update", UPDATE_CONFIG_SECTION),

@@ -138,6 +138,8 @@ class UpdateService(Request[ServiceWriteResult]):
     spec: ServiceSpec
     plan_only: bool = False
     message: str = ""
+    supports_routes: bool = False
+    """Whether a spec without routes removes the service's routes. An older client drops them when it reads the spec."""
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)
@@ -351,6 +353,8 @@ class UpdateClusterSettings(Request[Cluster]):
 
     version: Version
     settings: ClusterSettings
+    supports_routes: bool = False
+    """Whether default ingress settings replace the stored ones. An older client drops them when it reads the settings."""
 
 
 @frozen

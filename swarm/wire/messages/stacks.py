@@ -41,6 +41,8 @@ class DeployStack(Request[DeployResult]):
     """Seconds for which a stalled service is given the chance to recover, or 0 for the default."""
     upload: str = ""
     """The ID under which `UploadStackFragment` sent the rest of a large declaration."""
+    supports_routes: bool = False
+    """Whether a declaration without routes removes the stack's routes. An older client ignores `x-routes`."""
 
 
 @frozen

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from swarm.actors.control import views
 from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorApiActor, closing_sink
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
@@ -10,6 +12,7 @@ from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.model.changes import Transaction
 from swarm.model.ids import ClusterId
 from swarm.model.objects import Cluster
+from swarm.model.specs import ClusterSettings, IngressSettings
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import lookup, settings
@@ -37,7 +40,7 @@ class ClusterApi(OperatorApiActor):
         entropy = self._manager.entropy
         self._write_then_read(
             turn,
-            lambda view: settings.update_settings(view, request.version, request.settings, entropy),
+            lambda view: settings.update_settings(view, request.version, _complete_settings(view, request), entropy),
             _get_public_cluster,
         )
 
@@ -99,3 +102,10 @@ async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> N
         for number, chunk in enumerate(snapshot.chunks, 1):
             last = number == len(snapshot.chunks)
             await sink.send(api.BackupPart(chunk, cluster_id, snapshot.index, clock.now(), last))
+
+
+def _complete_settings(view: StoreView, request: api.UpdateClusterSettings) -> ClusterSettings:
+    """Return the requested settings, with the stored ingress settings if the client is too old to send them back."""
+    if request.supports_routes or request.settings.ingress != IngressSettings():
+        return request.settings
+    return evolve(request.settings, ingress=lookup.require_cluster(view).settings.ingress)

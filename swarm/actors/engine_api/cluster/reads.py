@@ -38,6 +38,7 @@ from swarm.docker_api.tasks import encode_task, format_docker_task_name
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRequest, json_response
 from swarm.model.canonical_form import can_keep_tasks
+from swarm.model.ingress.label import add_routes_label
 from swarm.model.objects import Network, Service, Task
 from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
@@ -110,7 +111,7 @@ class ReadHandlers(ClusterHandlers):
                 if type(service.spec.mode) in modes
                 and filters.matches_prefix("id", service.id)
                 and filters.matches_prefix("name", service.spec.name)
-                and filters.matches_labels(service.spec.labels)
+                and filters.matches_labels(add_routes_label(service.spec) if "label" in filters else {})
             ]
         if "name" in filters:  # some clients take the first
             services.sort(key=lambda service: len(service.spec.name))

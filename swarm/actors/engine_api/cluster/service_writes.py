@@ -24,8 +24,10 @@ from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.cron.swarm_cronjob import convert_cronjob_service, convert_cronjob_update
 from swarm.model.ids import Version
+from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
 from swarm.model.versions import ACCESS_CONTROL_VERSION
@@ -41,6 +43,7 @@ UPDATE_ATTEMPTS_MAX = 8
 ROLLBACK_PARAMETER_PREVIOUS = "previous"
 ROLLBACK_PARAMETER_NONE = "none"
 """The value of the `rollback` parameter that `docker` 29 sends with an ordinary update."""
+ROUTES_REMOVED_NOTE = f"the service's routes are removed, because it no longer has the label {ROUTES_LABEL}"
 
 
 class ServiceWriteHandlers(ClusterHandlers):
@@ -59,7 +62,7 @@ class ServiceWriteHandlers(ClusterHandlers):
             spec = evolve(
                 spec, name=f"{_derive_name_from_image(spec)}-{self._cluster.node.entropy.new()[:NAME_SUFFIX_LENGTH]}"
             )
-        spec, note = convert_cronjob_service(spec)
+        spec, note = convert_cronjob_service(_qualify_auth_secrets(directory, spec))
         conflict = f"name conflicts with an existing object: service {truncate_input(spec.name)} already exists"
         with prefix_docker_error(conflict, ErrorCode.EXISTS):
             written = await self._cluster.ask(CreateService(spec))
@@ -101,6 +104,7 @@ class ServiceWriteHandlers(ClusterHandlers):
         self, request: HttpRequest, body: object, index: ObjectIndex, service: Service
     ) -> HandlerResult:
         spec, note = convert_cronjob_update(parse_service_spec(body, service.spec, index), service.spec)
+        spec = _qualify_auth_secrets(index, spec)
         if spec.name != service.spec.name:
             return HttpRejection(501, "renaming services is not supported")
         if type(spec.mode) is not type(service.spec.mode):
@@ -119,14 +123,35 @@ class ServiceWriteHandlers(ClusterHandlers):
             history = [revision.spec for revision in stored.revisions_of(service.id)]
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
         spec = force_redeployed_job(service, spec)
-        written = await self._cluster.ask(UpdateService(service.id, service.version, spec))
-        return json_response({"Warnings": [*filter(None, [note]), *written.warnings] or None})
+        written = await self._cluster.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
+        # `docker stack deploy` ignores `x-routes`, so it removes routes that the file appears to have.
+        removal = ROUTES_REMOVED_NOTE if service.spec.routes and not spec.routes else ""
+        return json_response({"Warnings": [*filter(None, [note, removal]), *written.warnings] or None})
 
     async def remove(self, request: HttpRequest) -> HandlerResult:
         """Remove a service. Its tasks are stopped asynchronously."""
         service = (await self._load_index()).find_service(request.parameters["id"])
         await self._cluster.ask(RemoveService(service.id))
         return Response()
+
+
+def _qualify_auth_secrets(index: ObjectIndex, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with the stack's prefix on each new `auth` name that refers to a secret of the service's stack.
+
+    `docker stack deploy` prefixes the names of a file's secrets, but it does not know that a label refers to them.
+    """
+    stack = spec.labels.get(STACK_LABEL)
+    if not stack or not spec.routes:
+        return spec
+    routes = [
+        evolve(route, auth=name)
+        if route.auth
+        and not route.auth_number
+        and index.view.files.get_latest(FileKind.SECRET, name := f"{stack}_{route.auth}")
+        else route
+        for route in spec.routes
+    ]
+    return evolve(spec, routes=tuple(routes))
 
 
 def _can_leader_restore_hidden_fields(view: StoreView) -> bool:
