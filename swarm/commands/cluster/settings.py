@@ -7,9 +7,10 @@ from typing import Any
 
 from attrs import evolve
 
+from swarm.commands.cluster.ingress import build_ingress_fields, list_ingress_warnings, parse_ingress_flags
 from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, exit_with_usage_error, parse_duration_flag
+from swarm.commands.common.context import Context, exit_with_usage_error, parse_duration_flag, report_usage_errors
 from swarm.model.addresses.subnets import CUSTOM_POOL_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
@@ -47,6 +48,7 @@ def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
         yield "Network addresses", f"subnets of /{prefix} from {', '.join(settings.address_pools)}"
     yield "Managers", "locked: each manager needs the unlock key after a restart" if settings.autolock else "not locked"
     yield "Rebalance", "auto: tasks move to newly available nodes" if settings.rebalances else "off"
+    yield from build_ingress_fields(settings.ingress)
     yield "Removed nodes", str(len(cluster.removed_nodes))
 
 
@@ -55,12 +57,15 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
     if not flag_values:
         exit_with_usage_error("nothing to change: run `swarm cluster update --help` to list the settings")
     values = {name: _parse_setting_value(name, value) for name, value in flag_values.items()}
+    with report_usage_errors():
+        values["ingress"] = parse_ingress_flags(flag_values)
 
     def build_request() -> UpdateClusterSettings:
         stored = context.ask(GetCluster())
-        return UpdateClusterSettings(stored.version, apply_changes(stored.settings, values))
+        return UpdateClusterSettings(stored.version, apply_changes(stored.settings, values), supports_routes=True)
 
     cluster = context.update_with_retry(build_request)
+    output.warn(list_ingress_warnings(values["ingress"]))
     if values.get("autolock"):
         output.note(AUTOLOCK_NOTICE.format(""))
     context.show(cluster, [cluster.id])
@@ -75,7 +80,10 @@ def _parse_setting_value(name: str, value: Any) -> Any:
 
 
 def apply_changes(settings: ClusterSettings, values: dict[str, Any]) -> ClusterSettings:
-    """Return `settings` updated with `values`, whose keys are named after the flags."""
+    """Return `settings` updated with `values`, whose keys are named after the flags.
+
+    The key `ingress` holds the result of `parse_ingress_flags`.
+    """
     raft = {name: values[name] for name in ("snapshot_interval", "kept_entries") if name in values}
     plain = ("task_history_limit", "revision_history_limit", "data_path_port", "autolock")
     limits = {name: values[name] for name in plain if name in values}
@@ -84,4 +92,5 @@ def apply_changes(settings: ClusterSettings, values: dict[str, Any]) -> ClusterS
     durations = {f"{name}_s": values[name] for name in _DURATION_SETTINGS if name in values}
     if durations.get("replace_after_s") == DEFAULT_REPLACE_AFTER:
         durations["replace_after_s"] = None
-    return evolve(settings, raft=evolve(settings.raft, **raft), **limits, **durations)
+    ingress = evolve(settings.ingress, **values.get("ingress", {}))
+    return evolve(settings, raft=evolve(settings.raft, **raft), ingress=ingress, **limits, **durations)

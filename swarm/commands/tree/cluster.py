@@ -82,6 +82,41 @@ def cluster_update(
         str | None,
         typer.Option("--rebalance", help="Move tasks to newly available nodes automatically: auto or off (default)"),
     ] = None,
+    acme_url: Annotated[
+        str | None,
+        typer.Option(
+            "--acme-url",
+            help="ACME directory of the CA that issues certificates for routes, or default (Let's Encrypt)",
+        ),
+    ] = None,
+    acme_root: Annotated[
+        str | None,
+        typer.Option("--acme-root", help="PEM file with the root certificate of a private ACME server, or none"),
+    ] = None,
+    trusted_proxies: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--trusted-proxies",
+            help="Address ranges of load balancers whose X-Forwarded headers are trusted, or none (repeatable; "
+            "replaces the list)",
+        ),
+    ] = None,
+    ingress_constraint: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--ingress-constraint",
+            help="Constraint on node.labels, node.role or node.id that selects the nodes that serve routes, or none "
+            "(repeatable; replaces the list)",
+        ),
+    ] = None,
+    ingress_ports: Annotated[
+        str | None,
+        typer.Option("--ingress-ports", help="Ports on which routes are served, HTTP,HTTPS; or default (80,443)"),
+    ] = None,
+    access_log: Annotated[
+        bool | None,
+        typer.Option("--access-log/--no-access-log", help="Log every request to a route, not only the failed ones"),
+    ] = None,
 ) -> None:
     """Update the cluster's settings; changes take effect immediately."""
     from swarm.commands.cluster import settings
@@ -98,6 +133,12 @@ def cluster_update(
         "tunnel_key_expiry": tunnel_key_expiry,
         "autolock": autolock,
         "rebalance": rebalance,
+        "acme_url": acme_url,
+        "acme_root": acme_root,
+        "trusted_proxies": trusted_proxies,
+        "ingress_constraint": ingress_constraint,
+        "ingress_ports": ingress_ports,
+        "access_log": access_log,
     }
     settings.update(context, {name: value for name, value in values.items() if value is not None})
 

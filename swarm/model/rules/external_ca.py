@@ -22,17 +22,18 @@ def check_external_ca_urls(urls: Sequence[str]) -> None:
             ErrorCode.INVALID, f"--external-ca may be specified at most {EXTERNAL_CAS_MAX} times, but got {len(urls)}"
         )
     for url in urls:
-        _check_url(url)
+        if not is_https_url(url):
+            raise SwarmError(
+                ErrorCode.INVALID, f"--external-ca: {quote_input(url[:80])} is not a URL that begins with https://"
+            )
 
 
-def _check_url(url: str) -> None:
+def is_https_url(url: str) -> bool:
+    """Return True if `url` is a well-formed HTTPS URL of at most `URL_LENGTH_MAX` characters."""
     try:
         parts = urlsplit(url)
         is_usable = parts.scheme == "https" and parts.hostname and (parts.port or 443) and url.isascii()
         (parts.hostname or "").encode("idna")  # fails for host names that cannot be resolved, such as ca..example
     except ValueError:
         is_usable = False
-    if not is_usable or len(url) > URL_LENGTH_MAX or not url.isprintable() or " " in url:
-        raise SwarmError(
-            ErrorCode.INVALID, f"--external-ca: {quote_input(url[:80])} is not a URL that begins with https://"
-        )
+    return bool(is_usable) and len(url) <= URL_LENGTH_MAX and url.isprintable() and " " not in url

@@ -21,6 +21,7 @@ from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
 from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
 from swarm.model.rules.containers import find_container_setting_problems, find_log_driver_problems
+from swarm.model.rules.ingress_settings import find_ingress_settings_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
@@ -116,7 +117,7 @@ def _iter_spec_problems(spec: ServiceSpec) -> Iterator[str]:
 
 def find_settings_problems(settings: ClusterSettings) -> list[str]:
     """Return a message for each problem with the cluster's settings. The list is empty if they are valid."""
-    return [*_check_settings(settings)]
+    return [*_check_settings(settings), *find_ingress_settings_problems(settings.ingress)]
 
 
 def _check_settings(settings: ClusterSettings) -> Iterator[str]:
