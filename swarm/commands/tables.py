@@ -28,6 +28,8 @@ from swarm.plan.nodes.offers import iter_missing_features
 from swarm.wire.messages.control import NodeView, ServiceView
 
 SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
+LISTED_ROUTES_MAX = 2
+"""The maximum number of routes that a row of the service table names. `swarm route ls` lists all of them."""
 NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS", "VERSION")
 """The column headers of the node table. There is no availability column, because most nodes are active. The STATUS
 column shows the availability of any node that is not active.
@@ -43,7 +45,7 @@ def format_service_row(view: ServiceView) -> tuple[str, ...]:
         format_mode(spec.mode),
         format_replicas(view),
         format_workload(spec),
-        format_ports(spec),
+        ", ".join(filter(None, [format_ports(spec), _summarize_routes(spec)])),
     )
 
 
@@ -120,6 +122,13 @@ def format_ports(spec: ServiceSpec) -> str:
         f"{' (host)' if port.mode is PublishMode.HOST and not port.is_mode_open else ''}"
         for port in spec.ports
     )
+
+
+def _summarize_routes(spec: ServiceSpec) -> str:
+    """Format a service's first routes as URLs, such as `https://shop.example.com, https://example.com/api, +3 more`."""
+    urls = [f"{'https' if route.has_tls else 'http'}://{route.address}" for route in spec.routes[:LISTED_ROUTES_MAX]]
+    others = len(spec.routes) - len(urls)
+    return ", ".join([*urls, f"+{others} more"] if others else urls)
 
 
 def _format_bind_address(port: Port) -> str:

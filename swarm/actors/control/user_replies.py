@@ -35,7 +35,7 @@ from swarm.model.hidden import (
     replace_registry_auth,
 )
 from swarm.model.image import get_registry_host
-from swarm.model.specs import ContainerSpec, CsiVolumeSpec, FileReference, Mount, ServiceSpec
+from swarm.model.specs import ContainerSpec, CsiVolumeSpec, FileReference, Mount, Route, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import User, UserRole, owns_name
@@ -91,6 +91,7 @@ def _find_requested_secret_names(message: Any) -> frozenset[str]:
     if isinstance(message, CreateService | UpdateService):
         names = [name for use in message.spec.task.files for name in (use.name, use.target.rpartition("/")[2])]
         names += [mount.driver_options.get(CREDENTIALS_OPTION, "") for mount in _get_mounts(message.spec)]
+        names += [route.auth for route in message.spec.routes]
     elif isinstance(message, CreateCsiVolume):
         names = [*message.spec.secrets.values()]
     else:
@@ -207,6 +208,7 @@ def restore_hidden_fields(
     - The registry credentials are kept if `requested_spec` has their placeholder and the image stays in the same
       registry. Empty credentials remove them, and any others replace them.
     - Other stacks' secrets stay attached.
+    - A route keeps the hidden `auth` secret of its host. The secret cannot be moved to another host.
     - A mount keeps its hidden login if its options are unchanged. Otherwise this raises INVALID, because the changed
       options could send the password to another server.
 
@@ -227,7 +229,19 @@ def restore_hidden_fields(
             [_restore_mount_credentials(reader, mount, _get_mounts(stored_spec)) for mount in task.runtime.mounts]
         )
         task = evolve(task, runtime=evolve(task.runtime, mounts=mounts))
-    return evolve(spec, task=task)
+    return evolve(spec, task=task, routes=_restore_hidden_auth(spec.routes, stored_spec.routes))
+
+
+def _restore_hidden_auth(requested_routes: tuple[Route, ...], stored_routes: tuple[Route, ...]) -> tuple[Route, ...]:
+    protected = {route.host: route for route in stored_routes if route.auth}
+    return tuple(
+        [
+            evolve(route, auth=stored.auth, auth_number=stored.auth_number)
+            if route.auth == HIDDEN_PLACEHOLDER and (stored := protected.get(route.host)) is not None
+            else route
+            for route in requested_routes
+        ]
+    )
 
 
 def _restore_registry_credentials(

@@ -17,6 +17,7 @@ from swarm.commands.services.network_uses import format_networks
 from swarm.commands.services.scaling import build_scaling_fields
 from swarm.commands.services.secret_uses import format_file_references
 from swarm.commands.tables import format_ports
+from swarm.model.ingress.syntax import format_route
 from swarm.model.specs import (
     STOP_GRACE_S,
     ContainerSpec,
@@ -64,6 +65,7 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     yield "Secrets", format_file_references(task, FileKind.SECRET)
     yield "Configs", format_file_references(task, FileKind.CONFIG)
     yield "Ports", format_ports(spec)
+    yield "Routes", "; ".join(map(format_route, spec.routes))
     yield (
         "CPU",
         _format_reservation_and_limit(reserved.nano_cpus / 1e9, limits.nano_cpus / 1e9, lambda cores: f"{cores:g}"),

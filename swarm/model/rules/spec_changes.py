@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import attrs
 
-from swarm.model.canonical_form import canonicalize_file_reference, canonicalize_spec
+from swarm.model.canonical_form import canonicalize_file_reference, canonicalize_route, canonicalize_spec
 from swarm.model.image import abbreviate_image
-from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
 
 _ITEMIZED_FIELDS = ("runtime", "files", "networks")
 """The fields of a task spec whose changes are described individually."""
+ITEMIZED_ROUTES_MAX = 5
+"""The maximum number of changed routes that are described individually. A service may have thousands."""
 
 
 def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
@@ -35,8 +39,11 @@ def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
         for name in _list_changed_fields(canonical_before.task, canonical_after.task)
         if name not in _ITEMIZED_FIELDS
     ]
+    changes += describe_route_changes(before.routes, after.routes)
     return changes + [
-        name for name in _list_changed_fields(canonical_before, canonical_after) if name not in ("task", "mode")
+        name
+        for name in _list_changed_fields(canonical_before, canonical_after)
+        if name not in ("task", "mode", "routes")
     ]
 
 
@@ -84,4 +91,35 @@ def describe_network_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
             changes.append(f"network {name} {'removed' if name in old else 'added'}")
         elif set(old[name].aliases) != set(new[name].aliases):
             changes.append(f"network {name}")
+    return changes
+
+
+def describe_route_changes(before: Sequence[Route], after: Sequence[Route]) -> list[str]:
+    """Describe the differences in routes, as in `route shop.example.com added` or `route example.com port 80 to 81`."""
+    old, new = ({route.address: canonicalize_route(route) for route in routes} for routes in (before, after))
+    changes: list[str] = []
+    for address in dict.fromkeys((*old, *new)):
+        if address not in old or address not in new:
+            changes.append(f"route {address} {'removed' if address in old else 'added'}")
+        elif old[address] != new[address]:
+            changes.append(f"route {address} {' and '.join(_describe_route_settings(old[address], new[address]))}")
+    if len(changes) > ITEMIZED_ROUTES_MAX:
+        return [*changes[: ITEMIZED_ROUTES_MAX - 1], f"{len(changes) - ITEMIZED_ROUTES_MAX + 1} more routes"]
+    return changes
+
+
+def _describe_route_settings(old: Route, new: Route) -> list[str]:
+    """Describe the settings that differ between two canonical routes. Secrets are not named, since not all users may see them."""
+    changes = [
+        f"{name} {getattr(old, name) or 'none'} to {getattr(new, name) or 'none'}"
+        for name in ("port", "protocol", "share", "redirect")
+        if getattr(old, name) != getattr(new, name)
+    ]
+    for name, had, has in (("auth", old.auth, new.auth), ("allow", old.allow, new.allow)):
+        if had != has:
+            changes.append(f"{name} {'changed' if had and has else 'removed' if had else 'added'}")
+    if old.auth == new.auth and old.auth_number != new.auth_number:
+        changes.append(f"auth version {old.auth_number} to {new.auth_number or 'latest'}")
+    if old.has_tls != new.has_tls:
+        changes.append(f"tls {'on' if new.has_tls else 'off'}")
     return changes
