@@ -101,7 +101,7 @@ class Story:
         """Read a service, and update it if `change` returns a different spec. Raises `SwarmError`."""
         service = (await self.ask(GetService(name))).service
         if (spec := change(service.spec)) != service.spec:
-            await self.ask(UpdateService(service.id, service.version, spec))
+            await self.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
 
     async def retry(self, action: Action) -> None:
         """Retry an action on transient errors. Other errors are raised, and a full minute of transient errors is a
