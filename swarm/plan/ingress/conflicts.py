@@ -6,6 +6,7 @@ canary's primary, never blocks an update.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from functools import cache
 from typing import TypeAlias
@@ -106,6 +107,7 @@ class _RedirectGraph:
         for route in service.spec.routes:
             self._own.setdefault(route.host, {})[route.path] = route
         self._routes: dict[str, dict[str, Route]] = {}
+        self._redirect_paths: dict[str, list[str]] = {}
 
     def find_cycles(self, redirects: Collection[Route]) -> Iterator[RouteConflict]:
         """Yield a conflict for each of these redirects that sends the requests for some path around in a cycle."""
@@ -121,14 +123,16 @@ class _RedirectGraph:
                     problem = "form a cycle" if len(set(chain)) < len(chain) else "are too many for a browser"
                     yield RouteConflict(route.host, f"these redirects {problem}: {steps}", "remove one of them")
                     break
-                longer = {
-                    other.path
-                    for host in chain[1:]
-                    for other in self._get_routes(host).values()
-                    if other.redirect and other.path.startswith(f"{path}/")
-                }
+                longer = {other for host in chain[1:] for other in self._list_redirects_below(host, path)}
                 paths += sorted(longer - seen)
                 seen |= longer
+
+    def _list_redirects_below(self, host: str, path: str) -> list[str]:
+        """Return the paths of the host's redirects that begin with `path` and a slash."""
+        if host not in self._redirect_paths:
+            self._redirect_paths[host] = sorted(it.path for it in self._get_routes(host).values() if it.redirect)
+        paths = self._redirect_paths[host]
+        return paths[bisect_left(paths, f"{path}/") : bisect_left(paths, f"{path}0")]  # "0" sorts right after "/"
 
     def _follow(self, route: Route, path: str) -> list[str]:
         """Return the hosts that a request for `path` visits, up to the first repeated one."""
