@@ -32,6 +32,7 @@ from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts, strip_
 from swarm.plan.ingress.hidden_ports import HIDDEN_PORT_COUNT
 from swarm.plan.ingress.ownership import HostOwnership, describe_foreign_hold, get_owning_stack, list_claimed_hosts
 from swarm.plan.ingress.sites import can_split_requests
+from swarm.plan.networks.stacks import find_stack
 from swarm.plan.requests.published_ports import list_manager_ports
 
 HOSTS_MAX = 20_000
@@ -72,7 +73,9 @@ def _check_routes(view: StoreView, service: Service, deployer: User | None, depa
         _authorize_host(view, ownership, host)
     for conflict in find_conflicts(view, service, departing):
         hold = ownership.find_foreign_hold(conflict.host) if deployer is None else None
-        text = conflict.text if hold is None else f"{describe_foreign_hold(conflict.host, hold)}; {conflict.text}"
+        text = conflict.text
+        if hold is not None and find_stack(hold.service.spec):
+            text = f"{describe_foreign_hold(conflict.host, hold)}; {text}"
         raise SwarmError(ErrorCode.EXISTS, text, {"hint": conflict.hint} if conflict.hint else {})
     if old_spec is None or not old_spec.routes:
         _check_manager_ports(view, get_ingress_settings(view))
