@@ -15,7 +15,7 @@ import trio
 from attrs import define
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.store.messages import Committed, WatchStore
+from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.ids import NodeId
 from swarm.plan.ingress.directory import HOSTS_PER_BATCH
@@ -30,6 +30,7 @@ from swarm.wire.messages.ingress import ConfirmIngress, FollowIngress
 log = logging.getLogger("swarm.ingress")
 
 STORE_WATCH_WINDOW = 256
+READ_BARRIER_TIMEOUT_S = 10.0
 SUBSCRIPTION_ID_LENGTH_MAX = 64
 NOT_INGRESS_MESSAGE = "this node is not an ingress node"
 
@@ -39,8 +40,8 @@ class _Stream:
     """The stream to one ingress node."""
 
     sink: Sink[IngressUpdate]
-    is_blocked: bool = False
-    """Whether a page is waiting for space in the stream. No other page is built until it has been sent."""
+    is_blocked: bool = True
+    """Whether the stream is waiting for its read barrier, or for space for a page. No page is built in the meantime."""
 
 
 class IngressDistributor(Actor):
@@ -96,8 +97,19 @@ class IngressDistributor(Actor):
         stream = self._streams[node_id] = _Stream(turn.sink)
         self._directory.subscribe(node_id, request.subscription_id, request.digest)
         turn.sink.on_close(lambda: self.call_soon(self._handle_stream_closed, node_id, stream))
-        self._due[node_id] = None
-        self._push()
+        stream.sink.on_close(self.job(self._confirm_leadership, node_id, stream).cancel)
+
+    async def _confirm_leadership(self, node_id: NodeId, stream: _Stream) -> None:
+        """Unblock a new stream after a read barrier. A deposed leader's state may be older than the node's, and sending
+        it could reopen a host that has since been protected.
+        """
+        try:
+            await self._store.ask(ReadBarrier(), timeout_s=READ_BARRIER_TIMEOUT_S)
+        except SwarmError as error:
+            stream.sink.fail(error)
+            await self.call_in_turn(self._handle_stream_closed, node_id, stream)
+        else:
+            await self.call_in_turn(self._resume_stream, node_id, stream)
 
     @handles(ConfirmIngress)
     def confirm(self, request: ConfirmIngress, turn: Turn[None]) -> None:
