@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from attrs import define, field, frozen
 
 from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
@@ -55,4 +57,5 @@ class ProxyReport:
 
     error: str = ""
     refused_certificates: tuple[tuple[str, str], ...] = ()
-    is_outdated: bool = False
+    is_outdated: Callable[[], bool] = lambda: False
+    """A function that returns True if the program was replaced. The periodic refresh of the description calls it."""

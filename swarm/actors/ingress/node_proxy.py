@@ -112,6 +112,7 @@ class ProxyActor(Actor):
 
     async def on_start(self) -> None:
         self._node.mesh.on_change = partial(self.call_soon, self._handle_mesh_change)
+        self._node.report.is_outdated = lambda: self._proxy is not None and self._proxy.is_binary_replaced()
         if self._node.has_proxy():
             self._proxy = self._node.make_proxy()
         self._read_assignment()

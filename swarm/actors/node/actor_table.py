@@ -300,7 +300,7 @@ def _build_base_description(
         low_disks=low_disks.disks,
         proxy_error=proxy.error,
         refused_certificates=proxy.refused_certificates,
-        has_outdated_proxy=proxy.is_outdated,
+        has_outdated_proxy=proxy.is_outdated(),
         refused_ports=() if data_plane is None else _format_refused_ports(data_plane.get_unavailable_ports()),
     )
     if underlay.why_not:
