@@ -177,8 +177,11 @@ class IngressDirectory:
             return []  # without routes, the nodes stop their proxies and confirm nothing
         nodes = self._list_serving_nodes(view)
         entry = self._entries.get(host)
-        # Compare with the store instead of trusting the marks, since the latest events may still be in the mailbox.
-        is_current = build_routed_host(view, host) == (None if entry is None else entry.routed)
+        try:
+            # Compare with the store instead of trusting the marks, since the latest events may still be in the mailbox.
+            is_current = build_routed_host(view, host) == (None if entry is None else entry.routed)
+        except Exception:  # `refresh_batch` reports the bug; no node serves this host
+            is_current = False
         if not is_current or build_proxy_settings(view) != self._settings:
             return list(nodes)
         needed = max(self._settings_sequence, self._removal_sequence if entry is None else entry.sequence)

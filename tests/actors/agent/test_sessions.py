@@ -162,10 +162,12 @@ async def test_an_engine_that_never_answers_is_logged_once(autojump_clock: Any, 
 async def test_session_changes_are_forwarded_to_the_node_and_the_finder(autojump_clock: Any) -> None:
     bench = Bench()
     managers = (ManagerAddress(NodeId("m1"), "10.0.0.1:4242"),)
-    bench.dispatcher.first = (SessionChanged(Node(ME), managers, b"roots"),)
+    bench.dispatcher.first = (SessionChanged(Node(ME), managers, b"roots", serves_routes=True),)
     async with bench.agent():
         await trio.sleep(1)
-        assert bench.front.news == [SessionUpdate(Node(ME), managers, b"roots")]
+        assert bench.front.news == [
+            SessionUpdate(Node(ME), managers, b"roots", serves_routes=True, session_id="session1")
+        ]
         assert bench.finder.known == managers
 
 
