@@ -16,6 +16,7 @@ from swarm.model.states import Role
 from swarm.moved import add_released_names
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.checks.convergence import find_convergence_problem
+from swarm.testing.checks.ingress import find_proxy_problem
 from swarm.testing.checks.networks import find_network_problem
 from swarm.testing.checks.open_calls import find_leaked_call
 from swarm.testing.checks.published_ports import find_misrouted_port
@@ -73,6 +74,7 @@ def find_unsettled_reason(
             checkers.store, [node.machine.tunnels for node in nodes if node.machine.tunnels is not None]
         )
         or find_misrouted_port(checkers.store, {NodeId(node.node_id): node.machine.plane for node in nodes})
+        or find_proxy_problem(checkers.store, {NodeId(node.node_id): node.machine.proxy for node in nodes})
         or _find_task_leftovers(nodes, checkers)
         or _find_certificate_role_mismatch(nodes, checkers)
         or _find_stale_root_ca(nodes, checkers)

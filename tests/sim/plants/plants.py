@@ -27,6 +27,7 @@ from tests.sim.plants import (
     field,
     files,
     images,
+    ingress,
     late,
     leases,
     locks,
@@ -67,7 +68,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *raft.PLANTS, *tasks.PLANTS, admits_anybody, believes_whoever_forwards, *files.PLANTS, *late.PLANTS,
         *placement.PLANTS, *state.PLANTS, *field.PLANTS, *log_loss.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *leases.WITHOUT_GUARD,
-        *rebalancing.PLANTS, *images.PLANTS,
+        *rebalancing.PLANTS, *images.PLANTS, *ingress.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS,
     )
@@ -88,6 +89,7 @@ STORIES = {
     "way-back-forgotten": late.scale_during_bad_update,
     **dict.fromkeys(("stopped-task-keeps-its-port", "packet-tables-keep-old-places"), mesh.scale_published_service),
     **dict.fromkeys(("old-key-withdrawn-early", "tunnels-end-with-a-restart"), tunnels.rotate_tunnel_keys),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in ingress.PLANTS), ingress.restart_and_exclude_ingress_node),
     "root-dropped-too-early": roots.rotate_root_under_faults,
     **dict.fromkeys(
         (it.__name__.replace("_", "-") for it in roots.WHILE_ONE_IS_AWAY),

@@ -18,6 +18,7 @@ from tests.sim.storm.features.one_off import OneOffTasks
 from tests.sim.storm.features.rebalancing import Rebalancing
 from tests.sim.storm.features.releases import Releases
 from tests.sim.storm.features.rollbacks import Rollbacks
+from tests.sim.storm.features.routes import Routes
 from tests.sim.storm.features.schedules import Schedules
 from tests.sim.storm.features.stacks import Stacks
 from tests.sim.storm.features.start_order import StartOrder
@@ -42,6 +43,7 @@ FEATURES: dict[str, type[Feature]] = {
         Volumes,
         Copies,
         OneOffTasks,
+        Routes,
         Rollbacks,
         Rebalancing,
         Drills,
