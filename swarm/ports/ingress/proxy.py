@@ -33,5 +33,8 @@ class Proxy(Protocol):
     async def read_counters(self) -> tuple[RouteCounters, ...]:
         """Return the counters of the routes that have received requests, or nothing if the proxy is not running."""
 
+    def is_binary_replaced(self) -> bool:
+        """Return True if the proxy's program has been upgraded since it started. The next `apply` reloads it."""
+
     async def stop(self) -> None:
         """Stop the proxy, if it is running, and remove its files."""

@@ -101,7 +101,7 @@ class DiskTaskFiles:
         for node_directory in self._iter_node_directories():
             if (node_directory / task_id).is_dir():
                 return str(node_directory / task_id)
-        if self._root is None or not _is_trusted_directory(self._root):
+        if self._root is None or not is_trusted_directory(self._root):
             self._root = self._choose_root()
         return str(self._root / self._node_id / task_id)
 
@@ -144,7 +144,7 @@ class DiskTaskFiles:
         """
         for root in self._roots:
             node_directory = root / self._node_id
-            if _is_trusted_directory(root) and _is_trusted_directory(node_directory):
+            if is_trusted_directory(root) and is_trusted_directory(node_directory):
                 yield node_directory
 
     def _choose_root(self) -> Path:
@@ -154,14 +154,14 @@ class DiskTaskFiles:
             if not self._in_memory(better.parent):
                 continue
             try:
-                _ensure_trusted_directory(better)
+                ensure_trusted_directory(better)
                 return better
             except OSError as error:
                 problems.append(f"{better} cannot be used ({error.strerror})")
         reasons = "; ".join(problems) or "no memory file system is available"
         log.warning("writing the secrets and configs of tasks to disk at %s: %s", root, reasons)
         with suppress(OSError):  # a later write will report the error
-            _ensure_trusted_directory(root)
+            ensure_trusted_directory(root)
         return root
 
     def _remove_task_files(self, task_id: TaskId) -> None:
@@ -212,17 +212,17 @@ def parse_memory_devices(mounts: str) -> frozenset[int]:
     return frozenset(devices)
 
 
-def _ensure_trusted_directory(directory: Path) -> None:
+def ensure_trusted_directory(directory: Path) -> None:
     """Create the directory if it is missing. Raises `PermissionError` if other users can write to it."""
     directory.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
-    if not _is_trusted_directory(directory):
+    if not is_trusted_directory(directory):
         raise PermissionError(
             errno.EPERM, "the directory is writable by other users or is a symbolic link", str(directory)
         )
     directory.chmod(PARENT_DIRECTORY_MODE)
 
 
-def _is_trusted_directory(directory: Path) -> bool:
+def is_trusted_directory(directory: Path) -> bool:
     """Return True if the path is a real directory, not a link, that this user owns and no other user can write to."""
     try:
         info = directory.lstat()
@@ -237,8 +237,8 @@ def _write_task_files(directory: Path, files: Mapping[str, bytes]) -> None:
     """
     unfinished = directory.with_name(directory.name + STAGING_SUFFIX)
     node_directory = directory.parent
-    _ensure_trusted_directory(node_directory.parent)
-    _ensure_trusted_directory(node_directory)
+    ensure_trusted_directory(node_directory.parent)
+    ensure_trusted_directory(node_directory)
     if unfinished.is_dir():
         remove_entry(unfinished)
     _check_free_space(node_directory, sum(map(len, files.values())))

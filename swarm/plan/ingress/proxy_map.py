@@ -1,0 +1,232 @@
+"""Renders the desired state of a proxy as the entries of HAProxy's map, and orders the changes to that map. Pure.
+
+There is one map, so that it can be replaced atomically. It is a prefix tree, in which the longest key wins:
+
+    HOST/PATH/              FLAGS|COUNTER|PORT or HOST|CANARY PORT|SHARE|ALLOW SET|LOGIN SET
+    ALLOW SET:LENGTH:HEX    an allowed range, as the leading hex digits of addresses with LENGTH digits
+    LOGIN SET:DIGEST        an accepted login
+    +trusted:LENGTH:HEX     a range of trusted proxies
+    +thumbprint:  +log:     settings
+
+A route's entry names its access rules, so a route never exists without them. A set's name is the digest of its content,
+so changing a host's rules switches each route from one complete set to another.
+
+The leader has validated all text, but it is checked again here, because it becomes lines of a file and arguments of
+runtime commands. Invalid text is left out in a way that never widens access and never affects another host.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
+from ipaddress import ip_network
+
+from attrs import field, frozen
+
+from swarm.model.specs import RouteProtocol
+from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarget, Site
+
+_HOST_PATTERN = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
+_PATH_PATTERN = re.compile(r"(?=.{0,1024}\Z)(/[A-Za-z0-9._~@+%-]+)*")
+_LOGIN_PATTERN = re.compile(r"[0-9A-F]{64}")
+_THUMBPRINT_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,128}")
+_PRESENT = "1"
+"""The value of the entries whose key is all that matters."""
+
+
+class RouteFlag(StrEnum):
+    """The letters in the first field of a route's entry, which the configuration's rules test."""
+
+    TLS = "t"
+    CHALLENGES = "c"
+    ALLOW = "a"
+    LOGIN = "l"
+    PATH = "p"
+    NO_ROUTE = "n"
+    REDIRECT = "r"
+    SHARE = "s"
+    H2C = "2"
+
+
+class EditKind(StrEnum):
+    """The runtime commands that change one entry of a map."""
+
+    ADD = "add"
+    SET = "set"
+    DELETE = "del"
+
+
+@frozen(weakref_slot=False)
+class MapEdit:
+    """An atomic change to one entry."""
+
+    kind: EditKind
+    key: str
+    value: str = ""
+
+
+@frozen(weakref_slot=False)
+class _RenderedSite:
+    """A site's entries, and the inputs from which they were rendered."""
+
+    site: Site
+    empty_ports: frozenset[int]
+    entries: Mapping[str, str]
+
+
+@frozen
+class ProxyMap:
+    """The entries of the map. They are also kept by site, so that the next version renders only the changed sites."""
+
+    entries: Mapping[str, str] = field(factory=dict, repr=False)
+    sites: Mapping[str, _RenderedSite] = field(factory=dict, repr=False)
+
+
+def is_valid_host(host: str) -> bool:
+    """Return True if the host name or wildcard is safe to use in HAProxy's files and commands."""
+    return _HOST_PATTERN.fullmatch(host) is not None
+
+
+def render_map(state: ProxyState, previous: ProxyMap) -> ProxyMap:
+    """Return the map for `state`. The entries of unchanged sites are taken from `previous`."""
+    entries = _render_settings(state.settings)
+    sites: dict[str, _RenderedSite] = {}
+    for host, site in state.sites.items():
+        empty_ports = state.empty_ports and state.empty_ports.intersection(_iter_ports(site))
+        rendered = previous.sites.get(host)
+        if rendered is None or (rendered.site, rendered.empty_ports) != (site, empty_ports):
+            rendered = _RenderedSite(site, empty_ports, _render_site(site, empty_ports))
+        sites[host] = rendered
+        entries.update(rendered.entries)
+    return ProxyMap(entries, sites)
+
+
+def format_map(entries: Mapping[str, str]) -> str:
+    """Return the text of the map's file."""
+    return "".join([f"{key} {value}\n" for key, value in entries.items()])
+
+
+def parse_map(text: str) -> dict[str, str]:
+    """Return the entries in the text of a map's file."""
+    return {key: value for key, _, value in (line.partition(" ") for line in text.splitlines())}
+
+
+def list_counted_routes(entries: Mapping[str, str]) -> dict[str, tuple[str, str]]:
+    """Return the host and path of each route, by the key of its counters."""
+    routes = {}
+    for key, value in entries.items():
+        flags, _, rest = value.partition("|")
+        if _is_route(key) and RouteFlag.NO_ROUTE not in flags:
+            host, slash, path = key.removesuffix("/").partition("/")
+            routes[rest.partition("|")[0]] = (host, slash + path)
+    return routes
+
+
+def plan_map_edits(old: Mapping[str, str], new: Mapping[str, str]) -> list[MapEdit]:
+    """Return the edits that turn `old` into `new`, in an order in which every request is handled as by one of the two.
+
+    Access rules are added before the routes that name them, and deleted after them. A request falls back from a longer
+    path to a shorter one and then to a wildcard, so routes are added from the most specific one and deleted from the
+    least specific one. Otherwise a request could briefly match a route that is right for it in neither version.
+    """
+    changed = sorted((key for key, value in new.items() if old.get(key) != value), key=_rank_key, reverse=True)
+    deleted = sorted(old.keys() - new.keys(), key=_rank_key)
+    return [
+        *(MapEdit(EditKind.SET if key in old else EditKind.ADD, key, new[key]) for key in changed),
+        *(MapEdit(EditKind.DELETE, key) for key in deleted),
+    ]
+
+
+def _is_route(key: str) -> bool:
+    return not key.startswith("+")
+
+
+def _rank_key(key: str) -> tuple[bool, bool, int, str]:
+    """Return a sort key that orders wildcard routes before other routes, each by length, and all other entries last."""
+    return not _is_route(key), not key.startswith("*"), len(key), key
+
+
+def _iter_ports(site: Site) -> Iterator[int]:
+    for target in site.targets:
+        yield target.port
+        yield target.canary_port
+
+
+def _render_settings(settings: ProxySettings) -> dict[str, str]:
+    entries = {f"+trusted:{prefix}": _PRESENT for prefix in _list_address_prefixes(settings.trusted_proxies)}
+    if _THUMBPRINT_PATTERN.fullmatch(settings.thumbprint):
+        entries["+thumbprint:"] = settings.thumbprint
+    if settings.has_access_log:
+        entries["+log:"] = _PRESENT
+    return entries
+
+
+def _render_site(site: Site, empty_ports: frozenset[int]) -> dict[str, str]:
+    if not is_valid_host(site.host):
+        return {}
+    prefixes = _list_address_prefixes(site.allow)
+    logins = sorted(filter(_LOGIN_PATTERN.fullmatch, site.logins or ()))
+    allow_set = f"+allow-{_compute_digest(prefixes)}" if site.allow else "-"
+    login_set = f"+login-{_compute_digest(logins)}" if site.logins is not None else "-"
+    entries = {f"{allow_set}:{prefix}": _PRESENT for prefix in prefixes}
+    entries.update({f"{login_set}:{login}": _PRESENT for login in logins})
+    site_flags = _join_flags(
+        {
+            RouteFlag.TLS: site.has_tls,
+            RouteFlag.CHALLENGES: site.answers_challenges,
+            RouteFlag.ALLOW: bool(site.allow),
+            RouteFlag.LOGIN: site.logins is not None,
+        }
+    )
+    # The root always has an entry, so that the host's other paths do not fall back to a wildcard.
+    destinations = {"": (str(RouteFlag.NO_ROUTE), "0|0|0")}
+    for target in site.targets:
+        if _PATH_PATTERN.fullmatch(target.path):
+            destinations[target.path] = _render_destination(target, empty_ports)
+    for path, (flags, destination) in destinations.items():
+        key = f"{site.host}{path}/"
+        entries[key] = f"{site_flags}{flags}-|{_compute_digest([key])[:16]}|{destination}|{allow_set}|{login_set}"
+    return entries
+
+
+def _render_destination(target: RouteTarget, empty_ports: frozenset[int]) -> tuple[str, str]:
+    """Return a target's flags, and the three fields that say where its requests go. Port 0 stands for status 503."""
+    if is_valid_host(target.redirect):
+        return RouteFlag.REDIRECT, f"{target.redirect}|0|0"
+    port, canary_port = (
+        number if 0 < number < 65536 and number not in empty_ports else 0
+        for number in (target.port, target.canary_port)
+    )
+    share = target.canary_share if canary_port else 0
+    flags = {
+        RouteFlag.PATH: bool(target.path),
+        RouteFlag.SHARE: share > 0,
+        RouteFlag.H2C: target.protocol is RouteProtocol.H2C,
+    }
+    return _join_flags(flags), f"{port:d}|{canary_port:d}|{share:d}"
+
+
+def _join_flags(flags: Mapping[RouteFlag, bool]) -> str:
+    return "".join(flag for flag, is_set in flags.items() if is_set)
+
+
+def _compute_digest(lines: Iterable[str]) -> str:
+    """Return 128 bits of a digest, enough that no user can craft a set with the name of another host's set."""
+    return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:32]
+
+
+def _list_address_prefixes(ranges: Iterable[str]) -> list[str]:
+    """Return the `LENGTH:HEX` prefixes that cover exactly the valid ranges. One range needs up to eight."""
+    prefixes: set[str] = set()
+    for text in ranges:
+        try:
+            network = ip_network(text, strict=False)
+        except ValueError:
+            continue
+        length = network.max_prefixlen // 4
+        digits = -(-network.prefixlen // 4)
+        for subnet in network.subnets(new_prefix=4 * digits):
+            prefixes.add(f"{length}:{subnet.network_address.packed.hex().upper()[:digits]}")
+    return sorted(prefixes)

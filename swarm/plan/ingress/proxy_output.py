@@ -1,0 +1,54 @@
+"""Interprets HAProxy's output: its version, the errors of a failed start, and its table of counters. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from swarm.plan.ingress.proxy_config import CLIENT_ERRORS_INDEX, COUNTER_COUNT, FIRST_BUCKET_INDEX, SERVER_ERRORS_INDEX
+from swarm.plan.ingress.proxy_map import list_counted_routes
+from swarm.plan.ingress.proxy_state import RouteCounters
+
+VERSION_MIN = (2, 6)
+INSTALL_ADVICE = "apt-get install haproxy (2.6 or newer)"
+REASON_LENGTH_MAX = 300
+_VERSION_PATTERN = re.compile(r"HA-?Proxy version (\d+)\.(\d+)")
+_BIND_ERROR_PATTERN = re.compile(r"cannot bind socket \(([^)]+)\) (?:for )?\[[^\]]*:(\d+)\]")
+_ALERT_PATTERN = re.compile(r"^\[ALERT\][^:]*: (.*)", re.MULTILINE)
+_ROW_PATTERN = re.compile(r" key=(\w+) .*? (gpc0=.*)")
+_COUNTER_PATTERN = re.compile(r"gpc\d+=(\d+)")
+
+
+def is_supported_version(output: str) -> bool:
+    """Return True if the output of `haproxy -v` names a version that is new enough."""
+    match = _VERSION_PATTERN.search(output)
+    return match is not None and (int(match[1]), int(match[2])) >= VERSION_MIN
+
+
+def explain_start_failure(output: str) -> str:
+    """Return the cause of a failed start, or its remedy, given HAProxy's error output."""
+    if match := _BIND_ERROR_PATTERN.search(output):
+        reason, port = match.groups()
+        if reason == "Permission denied":
+            return f"no permission to listen on port {port}: run the node as root, or choose --ingress-ports 8080,8443"
+        return f"port {port} is in use" if "in use" in reason else f"cannot listen on port {port}: {reason}"
+    alert = _ALERT_PATTERN.search(output)
+    return f"HAProxy does not start: {shorten_reply(alert[1] if alert else output) or 'it gives no reason'}"
+
+
+def shorten_reply(reply: str) -> str:
+    """Return HAProxy's text as one line of limited length."""
+    return " ".join(reply.split())[:REASON_LENGTH_MAX]
+
+
+def parse_counters(table: str, entries: Mapping[str, str]) -> tuple[RouteCounters, ...]:
+    """Return the counters in the output of `show table` that belong to routes in the map, sorted by host and path."""
+    routes = list_counted_routes(entries)
+    counters = []
+    for key, columns in _ROW_PATTERN.findall(table):
+        values = [int(value) for value in _COUNTER_PATTERN.findall(columns)]
+        if key in routes and len(values) == COUNTER_COUNT:
+            buckets = tuple(values[FIRST_BUCKET_INDEX:])
+            errors = values[CLIENT_ERRORS_INDEX], values[SERVER_ERRORS_INDEX]
+            counters.append(RouteCounters(*routes[key], sum(buckets), *errors, buckets))
+    return tuple(sorted(counters, key=lambda route: (route.host, route.path)))

@@ -1,0 +1,314 @@
+"""Implements a node's proxy with HAProxy.
+
+Every change goes both to the running process, through its runtime API, and to the files from which the next process
+starts. A new process is needed only if the ports, the configuration's template or the binary change. It takes over the
+listening sockets, and the old process finishes its requests.
+
+`apply` may be interrupted at any point, by an error, a cancellation or the daemon's death. The next call then replaces
+the whole map, and repeats the changes to the certificates that were recorded as pending.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import trio
+
+from swarm.plan.ingress.proxy_certificates import render_bundle
+from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
+from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, render_map
+from swarm.plan.ingress.proxy_output import parse_counters
+from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCounters, ServerCertificate
+from swarm.ports import threads
+from swarm.ports.ingress import proxy_process
+from swarm.ports.ingress.location import PROXY_LOG_NAME, create_proxy_directory, find_proxy_directory
+from swarm.ports.ingress.proxy import ProxyError
+from swarm.ports.ingress.proxy_files import ProxyFiles
+from swarm.ports.ingress.proxy_process import ProxyProcess
+from swarm.ports.ingress.runtime_api import RuntimeApi
+from swarm.ports.storage import disk
+from swarm.ports.system import processes
+
+log = logging.getLogger("swarm.proxy")
+
+MAP_EDITS_MAX = 100
+"""The number of edits above which replacing the whole map is faster."""
+STOP_GRACE_S = 2.0
+"""The time that requests in progress get when the proxy is stopped for good."""
+KILL_TIMEOUT_S = 10.0
+
+
+class HAProxy:
+    """The proxy of the node with this state directory. See `Proxy` for the contract of the methods.
+
+    `runtime_dir` is XDG_RUNTIME_DIR, or empty. `netns_prefix` is a command prefix that enters a network namespace.
+    """
+
+    def __init__(self, state_dir: Path, runtime_dir: str = "", *, netns_prefix: Sequence[str] = ()) -> None:
+        self._state_dir = state_dir
+        self._runtime_dir = runtime_dir
+        self._netns_prefix = netns_prefix
+        self._files: ProxyFiles | None = None
+        self._process: ProxyProcess | None = None
+        self._map = ProxyMap()
+        """The map in the file."""
+        self._is_map_synced = False
+        """Whether the running process is known to have exactly the entries of `_map`."""
+        self._bundles: dict[str, str] = {}
+        """The certificates in the files, by host. The running process has the same, except for `_pending_hosts`."""
+        self._pending_hosts: set[str] = set()
+        self._rendered: dict[str, tuple[ServerCertificate, str]] = {}
+        """The usable certificates of the last desired state with their bundles, by host."""
+        self._refusals: dict[str, tuple[str, str]] = {}
+        """The bundle that HAProxy refused and its reason, by host. The same bundle is not offered again."""
+
+    async def restore(self) -> bool:
+        """Adopt the running process, or start one from the files. Return False if there are none."""
+        with _translate_os_errors():
+            await self._adopt()
+            if self._files is None:
+                return False
+            if not self._is_running():
+                config = await threads.run_sync(self._files.read_config)
+                if not config:
+                    return False
+                await self._start(self._files, config)
+                await self._sync_certificates(self._files, dict(self._bundles))
+            return True
+
+    async def apply(self, state: ProxyState) -> Mapping[str, str]:
+        """Make HAProxy serve `state`. Return the reason for each refused certificate, by host."""
+        with _translate_os_errors():
+            config = _render_config(state.settings)
+            await self._adopt()
+            files = self._files or await self._create_files()
+            new_map = await threads.run_sync(render_map, state, self._map)
+            bundles, problems = await threads.run_sync(self._render_bundles, state.certificates)
+            process = self._process
+            if process is not None and process.is_alive and process.template_digest == TEMPLATE_DIGEST:
+                # The reload comes last, so that a new port that is in use does not hold up changes to access rules.
+                await self._sync_certificates(files, bundles)
+                await self._sync_map(files, new_map)
+                await self._reload_if_outdated(files, process, config)
+            else:
+                await threads.run_sync(self._write_files, files, config, new_map, bundles)
+                await self._start(files, config)
+                await self._sync_certificates(files, bundles)
+            return problems | {host: reason for host, (_, reason) in self._refusals.items()}
+
+    async def wait_for_exit(self) -> None:
+        """Return once no process serves the ports. A reload does not count as an exit."""
+        await trio.lowlevel.checkpoint()
+        while (process := self._process) is not None:
+            await processes.wait_for_exit(process.id)
+            processes.reap(process.id.pid)  # a daemon that is PID 1 inherits the process
+            if self._process == process:
+                return
+
+    async def read_counters(self) -> tuple[RouteCounters, ...]:
+        """Return the counters of the current routes, or nothing if HAProxy does not answer."""
+        try:
+            table = await self._get_api().read_counter_table()
+        except ProxyError:
+            return ()
+        return await threads.run_sync(parse_counters, table, self._map.entries)
+
+    def is_binary_replaced(self) -> bool:
+        """Return True if the running process's binary has been upgraded or removed."""
+        return self._process is not None and self._process.is_binary_replaced
+
+    async def stop(self) -> None:
+        """Stop all of the proxy's processes and remove its files. The log is kept."""
+        with _translate_os_errors():
+            directory = find_proxy_directory(self._state_dir, self._runtime_dir)
+            found = await threads.run_sync(proxy_process.find_processes, directory) if directory else []
+            await _stop_processes({*found, self._process} if self._process else set(found))
+            self._files, self._process, self._map = None, None, ProxyMap()
+            self._bundles, self._pending_hosts, self._rendered, self._refusals = {}, set(), {}, {}
+            if directory is not None:
+                await threads.run_sync(disk.remove_tree, str(directory))
+
+    def _is_running(self) -> bool:
+        return self._process is not None and self._process.is_alive
+
+    def _get_api(self) -> RuntimeApi:
+        if self._process is None:
+            raise ProxyError("HAProxy is not running")
+        return RuntimeApi(self._process.socket)
+
+    async def _adopt(self) -> None:
+        """Take over the files and the process of an earlier daemon, unless that has been done."""
+        if self._files is not None and not self._files.directory.is_dir():
+            # XDG_RUNTIME_DIR is removed when its user logs out. Without its socket, the process cannot be updated.
+            await self.stop()
+        if self._files is None and (directory := find_proxy_directory(self._state_dir, self._runtime_dir)):
+            await threads.run_sync(self._load, ProxyFiles(directory))
+
+    def _load(self, files: ProxyFiles) -> None:
+        self._map, self._is_map_synced = ProxyMap(files.read_map()), False
+        self._bundles, self._pending_hosts = files.read_bundles(), files.read_pending_hosts()
+        found = proxy_process.find_processes(files.directory)
+        # A process that has been told to finish has closed its ports, so it must not be taken for the current one.
+        self._process = found.pop() if found and found[-1].socket.exists() else None
+        for process in found:
+            _retire_process(process)  # the earlier daemon may have died in the middle of a reload
+        self._files = files
+
+    async def _create_files(self) -> ProxyFiles:
+        await threads.run_sync(proxy_process.find_binary)  # a node without HAProxy stores no keys
+        directory = create_proxy_directory(self._state_dir, self._runtime_dir)
+        if directory is None:
+            raise ProxyError("there is no memory file system for the certificates' keys: mount a tmpfs at /dev/shm")
+        self._files = ProxyFiles(directory)
+        return self._files
+
+    def _render_bundles(self, certificates: Mapping[str, ServerCertificate]) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the bundles to serve and the reasons for malformed certificates, each by host.
+
+        A host whose new certificate is unusable keeps its old one.
+        """
+        bundles, problems, rendered, refusals = {}, {}, {}, {}
+        for certificate in certificates.values():
+            host = certificate.host
+            known = self._rendered.get(host)
+            try:
+                bundle = known[1] if known and known[0] == certificate else render_bundle(certificate)
+            except ValueError as error:
+                problems[host] = str(error)
+            else:
+                rendered[host] = certificate, bundle
+                if host in self._refusals and self._refusals[host][0] == bundle:
+                    refusals[host] = self._refusals[host]
+                else:
+                    bundles[host] = bundle
+            if host not in bundles and host in self._bundles:
+                bundles[host] = self._bundles[host]
+        self._rendered, self._refusals = rendered, refusals
+        return bundles, problems
+
+    def _write_files(self, files: ProxyFiles, config: str, new_map: ProxyMap, bundles: Mapping[str, str]) -> None:
+        """Prepare the files for a start. Replacing a certificate is left to the runtime API, which checks it first."""
+        for host in self._bundles.keys() - bundles.keys():
+            files.remove_bundle(host)
+            del self._bundles[host]
+        for host in bundles.keys() - self._bundles.keys():
+            files.write_bundle(host, bundles[host])
+            self._bundles[host] = bundles[host]
+        files.write_map(new_map.entries)
+        self._map, self._is_map_synced = new_map, False
+        files.write_config(config)
+
+    async def _start(self, files: ProxyFiles, config: str) -> None:
+        """Start a process from the files. The caller must synchronize the certificates afterward."""
+        await threads.run_sync(self._start_blocking, files, config)
+
+    def _start_blocking(self, files: ProxyFiles, config: str) -> None:
+        command = [*self._netns_prefix, proxy_process.find_binary()]
+        predecessor = self._process if self._is_running() else None
+        arguments = command, files.directory, config, self._state_dir / PROXY_LOG_NAME, predecessor
+        files.write_certificate_list(self._bundles)
+        try:
+            self._process = proxy_process.start_process(*arguments)
+            self._pending_hosts = set()
+        except ProxyError as error:
+            if "crt-list" not in str(error):
+                raise
+            # One unusable certificate prevents the start. The runtime API refuses them individually.
+            files.write_certificate_list(())
+            files.write_pending_hosts(self._bundles)
+            self._process = proxy_process.start_process(*arguments)
+            self._pending_hosts = set(self._bundles)
+        self._is_map_synced = True
+        if predecessor is not None:
+            _retire_process(predecessor)
+
+    async def _reload_if_outdated(self, files: ProxyFiles, process: ProxyProcess, config: str) -> None:
+        has_other_config = process.config_digest != proxy_process.compute_config_digest(config)
+        if await threads.run_sync(files.read_config) != config:
+            await threads.run_sync(files.write_config, config)
+        if not has_other_config and not process.is_binary_replaced:
+            return
+        try:
+            await self._start(files, config)
+        except ProxyError as error:
+            if has_other_config:
+                raise
+            log.warning("cannot switch to the new HAProxy binary, so the old one keeps serving: %s", error)
+        await self._sync_certificates(files, dict(self._bundles))
+
+    async def _sync_map(self, files: ProxyFiles, new_map: ProxyMap) -> None:
+        edits = await threads.run_sync(plan_map_edits, self._map.entries, new_map.entries)
+        can_edit = self._is_map_synced and len(edits) <= MAP_EDITS_MAX
+        if edits:
+            self._is_map_synced = False
+            await threads.run_sync(files.write_map, new_map.entries)
+        self._map = new_map
+        if can_edit:
+            await self._get_api().edit_map(edits)
+        else:
+            await self._get_api().replace_map(new_map.entries)
+        self._is_map_synced = True
+
+    async def _sync_certificates(self, files: ProxyFiles, bundles: Mapping[str, str]) -> None:
+        """Make the process and the files hold `bundles`. A file is written only once HAProxy has accepted its content."""
+        api = self._get_api()
+        for host in sorted(self._pending_hosts):
+            await api.abort_certificate(host)
+        self._pending_hosts |= {host for host, _ in bundles.items() ^ self._bundles.items()}
+        if not self._pending_hosts:
+            return
+        await threads.run_sync(files.write_pending_hosts, self._pending_hosts)
+        for host in sorted(self._pending_hosts):
+            if host not in bundles:
+                await api.remove_certificate(host)
+                self._forget_bundle(files, host)
+            elif reason := await api.install_certificate(host, bundles[host]):
+                self._refusals[host] = bundles[host], reason
+                if self._bundles.get(host) == bundles[host]:
+                    self._forget_bundle(files, host)
+            else:
+                files.write_bundle(host, bundles[host])
+                self._bundles[host] = bundles[host]
+        files.write_pending_hosts(())
+        self._pending_hosts = set()
+
+    def _forget_bundle(self, files: ProxyFiles, host: str) -> None:
+        files.remove_bundle(host)
+        self._bundles.pop(host, None)
+
+
+def _render_config(settings: ProxySettings) -> str:
+    has_ipv6, account = proxy_process.probe_ipv6(), proxy_process.choose_account()
+    try:
+        return render_config(ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account))
+    except ValueError as error:
+        raise ProxyError(str(error)) from None
+
+
+def _retire_process(process: ProxyProcess) -> None:
+    """Tell a replaced process to close its ports and to exit once its requests are finished."""
+    if process.socket.exists():
+        processes.signal_process(process.id, signal.SIGUSR1)
+        process.socket.unlink()
+
+
+async def _stop_processes(running: set[ProxyProcess]) -> None:
+    for signal_number, timeout_s in ((signal.SIGUSR1, STOP_GRACE_S), (signal.SIGKILL, KILL_TIMEOUT_S)):
+        for process in running:
+            processes.signal_process(process.id, signal_number)
+        with trio.move_on_after(timeout_s):
+            for process in running:
+                await processes.wait_for_exit(process.id)
+                processes.reap(process.id.pid)
+
+
+@contextmanager
+def _translate_os_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise ProxyError(f"cannot set up the proxy: {error}") from None

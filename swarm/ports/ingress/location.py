@@ -1,0 +1,47 @@
+"""Locates the files of a node's proxy. The module is small, because nodes without routes import it too.
+
+The proxy's directory contains private keys, so it is always on a memory file system. It is named after the state
+directory rather than the node, so that a node that was reset still finds the proxy that occupies its ports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.ports.storage.task_files import (
+    ensure_trusted_directory,
+    is_memory_backed,
+    is_trusted_directory,
+    list_task_file_roots,
+)
+
+PROXY_LOG_NAME = "proxy.log"
+"""The name of the proxy's log in the state directory. The previous part of the log has the suffix `.1`."""
+
+
+def find_proxy_directory(state_dir: Path, runtime_dir: str) -> Path | None:
+    """Return the directory of the node's proxy, or None if it has none. `runtime_dir` is XDG_RUNTIME_DIR, or empty."""
+    for directory in _list_candidates(state_dir, runtime_dir):
+        if is_trusted_directory(directory.parent) and is_trusted_directory(directory):
+            return directory
+    return None
+
+
+def create_proxy_directory(state_dir: Path, runtime_dir: str) -> Path | None:
+    """Create the directory of the node's proxy. Return None if no memory file system is usable."""
+    for directory in _list_candidates(state_dir, runtime_dir):
+        if is_memory_backed(directory.parent.parent):
+            with suppress(OSError):
+                ensure_trusted_directory(directory.parent)
+                directory.mkdir(mode=0o700)
+                return directory
+    return None
+
+
+def _list_candidates(state_dir: Path, runtime_dir: str) -> list[Path]:
+    name = f"proxy-{hashlib.sha256(os.fsencode(state_dir.resolve())).hexdigest()[:16]}"
+    *memory_roots, _disk_root = list_task_file_roots(state_dir, runtime_dir)
+    return [root / name for root in memory_roots]

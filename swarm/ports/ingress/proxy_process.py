@@ -1,0 +1,198 @@
+"""Starts and finds HAProxy processes. The calls block.
+
+HAProxy runs as a daemon in its own session, without a master process. Like a plain-process task, it therefore outlives
+the node's daemon, also under the systemd unit, which has `KillMode=process`.
+
+Each start has a name, `NUMBER-TEMPLATE-CONFIG`, from a serial number and two digests. The PID file and the socket carry
+that name. So a later daemon can tell which process is the newest and what it runs, and a command never reaches a
+process that is being replaced.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from attrs import frozen
+
+from swarm.plan.ingress.proxy_config import LOG_VARIABLE, SOCKET_VARIABLE, TEMPLATE_DIGEST
+from swarm.plan.ingress.proxy_output import INSTALL_ADVICE, explain_start_failure, is_supported_version
+from swarm.ports.ingress.proxy import ProxyError
+from swarm.ports.ingress.proxy_files import CONFIG_FILE
+from swarm.ports.network.tools import find_tool
+from swarm.ports.system import accounts, processes
+from swarm.ports.system.processes import ProcessId
+
+START_TIMEOUT_S = 120.0
+"""The time limit for a start, most of which is spent loading certificates."""
+LOG_ROTATION_BYTES = 8 << 20
+"""The size at which the log is rotated. It is checked after at most 4 MB, and one previous file is kept."""
+_USERS = ("haproxy", "nobody")
+"""The users to run as, best first. Tasks may run as `nobody` too, and could then signal the proxy."""
+_NOBODY_ID = 65534
+_PID_FILE_PATTERN = re.compile(r"(\d+)-(\w+)-(\w+)\.pid")
+_LOG_WRITER_SCRIPT = """
+exec 3<&0; umask 077
+while IFS= read -r line; do
+    printf '%s\\n' "$line" >>"$1" || sleep 1
+    [ "$(wc -c <"$1")" -lt "$2" ] || mv -f "$1" "$1.1"
+    dd bs=4096 count=1024 >>"$1"
+done <&3 &
+"""
+"""Copies the log from a pipe to a file and rotates it, also while the daemon is down. It ends when HAProxy does.
+
+`dd` copies in bulk, and `read` completes the last line and detects the end. If the disk is slow or full, HAProxy drops
+lines instead of delaying requests.
+"""
+
+
+@frozen
+class ProxyProcess:
+    """A running HAProxy process."""
+
+    id: ProcessId
+    number: int
+    template_digest: str
+    config_digest: str
+    socket: Path
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process is still running."""
+        return processes.is_alive(self.id)
+
+    @property
+    def is_binary_replaced(self) -> bool:
+        """Whether the program's file has been upgraded or removed since the process started."""
+        try:
+            return os.readlink(f"/proc/{self.id.pid}/exe").endswith(" (deleted)")
+        except OSError:
+            return False
+
+
+def compute_config_digest(config: str) -> str:
+    """Return the digest that identifies the text of a configuration."""
+    return hashlib.sha256(config.encode()).hexdigest()[:12]
+
+
+def find_binary() -> str:
+    """Return the path of HAProxy. Raises ProxyError if it is missing or too old."""
+    binary = find_tool("haproxy")
+    if binary is None or not is_supported_version(_run([binary, "-v"]).stdout):
+        raise ProxyError(INSTALL_ADVICE)
+    return binary
+
+
+def choose_account() -> tuple[int, int] | None:
+    """Return the user and group ID to which HAProxy drops its privileges, or None if the daemon is not root."""
+    if not accounts.can_switch_user():
+        return None
+    for user in _USERS:
+        with suppress(accounts.AccountError):
+            account = accounts.resolve_account(user)
+            return account.user_id, account.group_id
+    return _NOBODY_ID, _NOBODY_ID
+
+
+def probe_ipv6() -> bool:
+    """Return True if the kernel supports IPv6 sockets."""
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+def find_processes(directory: Path) -> list[ProxyProcess]:
+    """Return the processes that were started in the directory, oldest first, and remove the files of exited ones."""
+    found = []
+    for path in directory.glob("*.pid"):
+        if (name := _PID_FILE_PATTERN.fullmatch(path.name)) is None:
+            continue
+        text = path.read_text().strip()
+        status = processes.stat(int(text)) if text.isdecimal() else None
+        # The PID may have been reused. Only our process has the PID file's path among its arguments.
+        if status and os.fsencode(path) in processes.read_command_line(status.id.pid).split(b"\0"):
+            found.append(ProxyProcess(status.id, int(name[1]), name[2], name[3], path.with_suffix(".sock")))
+        else:
+            path.with_suffix(".sock").unlink(missing_ok=True)
+            path.unlink()
+    return sorted(found, key=lambda process: process.number)
+
+
+def start_process(
+    command: Sequence[str], directory: Path, config: str, log_path: Path, predecessor: ProxyProcess | None
+) -> ProxyProcess:
+    """Start HAProxy from the files in the directory, and return once it listens. Raises ProxyError and OSError.
+
+    The new process shares the listening sockets of `predecessor`, which the caller must then stop. HAProxy's own `-sf`
+    is not used, because it pauses the old process's listeners while it retries a port that is in use.
+    """
+    number = max((process.number for process in find_processes(directory)), default=0) + 1
+    template_digest = TEMPLATE_DIGEST if TEMPLATE_DIGEST in config else "other"
+    name = f"{number}-{template_digest}-{compute_config_digest(config)}"
+    arguments = [*command, "-D", "-f", CONFIG_FILE, "-p", str(directory / f"{name}.pid")]
+    if predecessor is not None:
+        arguments += ["-x", predecessor.socket.name]
+    with open_log_pipe(log_path) as log_descriptor:
+        variables = {SOCKET_VARIABLE: f"{name}.sock", LOG_VARIABLE: str(log_descriptor)}
+        result = _run(arguments, directory, variables, (log_descriptor,))
+    started = [process for process in find_processes(directory) if process.number == number]
+    if not started:
+        (directory / f"{name}.sock").unlink(missing_ok=True)
+        raise ProxyError(explain_start_failure(result.stdout))
+    return started[0]
+
+
+@contextmanager
+def open_log_pipe(log_path: Path) -> Iterator[int]:
+    """Start a log writer, and yield the file descriptor from which it is fed."""
+    read_end, write_end = os.pipe()
+    try:
+        subprocess.run(
+            ["/bin/sh", "-c", _LOG_WRITER_SCRIPT, "swarm-proxy-log", log_path.absolute(), str(LOG_ROTATION_BYTES)],
+            stdin=read_end,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            env={"PATH": f"{os.environ.get('PATH', '')}:{os.defpath}".lstrip(":")},
+            start_new_session=True,
+            check=False,
+        )
+        yield write_end
+    finally:
+        os.close(read_end)
+        os.close(write_end)
+
+
+def _run(
+    arguments: Sequence[str],
+    directory: Path | None = None,
+    variables: dict[str, str] | None = None,
+    descriptors: Sequence[int] = (),
+) -> subprocess.CompletedProcess[str]:
+    """Run HAProxy without the daemon's environment, and capture all of its output."""
+    try:
+        return subprocess.run(
+            arguments,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+            cwd=directory,
+            env=variables or {},
+            pass_fds=descriptors,
+            start_new_session=True,
+            timeout=START_TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise ProxyError(f"HAProxy has not started within {START_TIMEOUT_S:.0f} seconds") from None
+    except OSError as error:
+        raise ProxyError(f"cannot run {arguments[0]}: {error.strerror}") from None
