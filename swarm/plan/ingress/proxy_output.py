@@ -11,10 +11,12 @@ from swarm.plan.ingress.proxy_state import RouteCounters
 
 VERSION_MIN = (2, 6)
 INSTALL_ADVICE = "apt-get install haproxy (2.6 or newer)"
+START_FAILURE = "HAProxy does not start"
+"""The beginning of the explanation of a failed start, unless a port is the cause."""
 REASON_LENGTH_MAX = 300
 _VERSION_PATTERN = re.compile(r"HA-?Proxy version (\d+)\.(\d+)")
 _BIND_ERROR_PATTERN = re.compile(r"cannot bind socket \(([^)]+)\) (?:for )?\[[^\]]*:(\d+)\]")
-_ALERT_PATTERN = re.compile(r"^\[ALERT\][^:]*: (.*)", re.MULTILINE)
+_ALERT_PATTERN = re.compile(r"^\[ALERT\][^:]*: (.*(?:\n[ \t].*)*)", re.MULTILINE)
 _ROW_PATTERN = re.compile(r" key=(\w+) .*? (gpc0=.*)")
 _COUNTER_PATTERN = re.compile(r"gpc\d+=(\d+)")
 
@@ -33,7 +35,7 @@ def explain_start_failure(output: str) -> str:
             return f"no permission to listen on port {port}: run the node as root, or choose --ingress-ports 8080,8443"
         return f"port {port} is in use" if "in use" in reason else f"cannot listen on port {port}: {reason}"
     alert = _ALERT_PATTERN.search(output)
-    return f"HAProxy does not start: {shorten_reply(alert[1] if alert else output) or 'it gives no reason'}"
+    return f"{START_FAILURE}: {shorten_reply(alert[1] if alert else output) or 'it gives no reason'}"
 
 
 def shorten_reply(reply: str) -> str:

@@ -21,7 +21,7 @@ import trio
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
 from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, render_map
-from swarm.plan.ingress.proxy_output import parse_counters
+from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCounters, ServerCertificate
 from swarm.ports import threads
 from swarm.ports.ingress import proxy_process
@@ -215,7 +215,7 @@ class HAProxy:
             self._process = proxy_process.start_process(*arguments)
             self._pending_hosts = set()
         except ProxyError as error:
-            if "crt-list" not in str(error):
+            if not (self._bundles and str(error).startswith(START_FAILURE)):
                 raise
             # One unusable certificate prevents the start. The runtime API refuses them individually.
             files.write_certificate_list(())

@@ -164,7 +164,8 @@ def test_http2_carries_grpc_trailers_and_websockets(rig: Rig) -> None:
         def receive(kind: type) -> h2.events.Event:
             while True:
                 connection.sendall(client.data_to_send())
-                assert (data := connection.recv(65536))
+                data = connection.recv(65536)
+                assert data
                 if events := [event for event in client.receive_data(data) if isinstance(event, kind)]:
                     return events[0]
 
