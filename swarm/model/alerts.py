@@ -28,6 +28,9 @@ class AlertKind(StrEnum):
     RUN_MISSED = "run-missed"
     DISK_LOW = "disk-low"
     COPY_OVERDUE = "copy-overdue"
+    INGRESS_DOWN = "ingress-down"
+    RENEWAL_FAILED = "renewal-failed"
+    CERTIFICATE_EXPIRING = "certificate-expiring"
 
 
 @union_tag("Alert")
@@ -39,7 +42,7 @@ class Alert:
     kind: str
     """An `AlertKind` value. Later releases may add other values."""
     object_id: str
-    """The store key of the node, service, stack or volume that has the problem."""
+    """The store key of the node, service, stack, volume or certificate that has the problem."""
     name: str
     """The object's name when the alert fired. It is stored because the alert outlives the object."""
     text: str

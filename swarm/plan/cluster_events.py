@@ -13,6 +13,7 @@ from attrs import evolve, field, frozen
 
 from swarm.model.alerts import Alert
 from swarm.model.audit import AuditRecord, AuditResult
+from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
 from swarm.model.events import Event
@@ -27,6 +28,7 @@ from swarm.model.store.node_names import format_author_name, format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
 from swarm.plan.alerts.transitions import AlertTransition, list_transitions
+from swarm.plan.ingress.certificate_events import describe_certificate_change
 from swarm.plan.volumes.events import find_volume_events
 
 MANAGERS_AUTHOR = "managers"
@@ -65,6 +67,8 @@ class EventSubject(StrEnum):
     """A release of a stack. The event's name is the name of the stack."""
     USER = "user"
     """A user. Only admins may see these events."""
+    CERTIFICATE = "certificate"
+    """The certificate of a routed host. The action is a `CertificateAction`."""
 
 
 class EventAction(StrEnum):
@@ -124,7 +128,7 @@ class ClusterEvent:
     subject: str
     """An `EventSubject` value. Later releases may add other values."""
     action: str
-    """An `EventAction` or `VolumeAction` value."""
+    """An `EventAction`, `VolumeAction` or `CertificateAction` value."""
     id: str
     """The subject's ID in the store."""
     name: str
@@ -175,6 +179,8 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
                 yield evolve(_build_alert_event(AlertTransition(alert, alert.is_firing)), index=alert.version)
             case Release():
                 later += _build_release_events(view, change, now)
+            case HostCertificate() as certificate:
+                later += _build_certificate_events(certificate, change, now)
             case Cluster() as cluster:
                 yield from _build_cluster_events(cluster, change, now)
             case ClusterFile() as file if file.created_at != NEVER:  # other records only guard a transaction
@@ -429,6 +435,15 @@ def _build_volume_events(view: StoreView, change: Event, now: Instant) -> Iterat
             born_at=after.created_at,
             index=after.version,
         )
+
+
+def _build_certificate_events(certificate: HostCertificate, change: Event, now: Instant) -> Iterator[ClusterEvent]:
+    before = change.before if isinstance(change.before, HostCertificate) else None
+    after = None if change.after is None else certificate
+    if (described := describe_certificate_change(before, after)) is not None:
+        action, text = described
+        host, index = certificate.host, Version(0) if after is None else after.version
+        yield ClusterEvent(EventSubject.CERTIFICATE, action.value, host, host, now, text=text, index=index)
 
 
 def _build_alert_event(transition: AlertTransition) -> ClusterEvent:

@@ -30,6 +30,14 @@ def format_cores(nano_cpus: int) -> str:
     return f"{whole}.{rest:03d}".rstrip("0").rstrip(".")
 
 
+def format_span(seconds: float) -> str:
+    """Format a duration in a single unit, such as `40 s`, `4 min`, `3 h` or `2 days`."""
+    for unit, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit}"
+    return f"{max(0.0, seconds):.0f} s"
+
+
 def pluralize(count: int, noun: str) -> str:
     """Format a count with its noun, as in `0 nodes`, `1 node` or `3 nodes`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -100,6 +100,9 @@ tests:
       - {series: 'swarm_alert_firing{kind="run-failed", name="dump"}', values: 1x10 stale}
       - {series: 'swarm_alert_firing{kind="run-missed", name="report"}', values: 1x10 stale}
       - {series: 'swarm_alert_firing{kind="disk-low", name="w1"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="ingress-down", name="w2"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="renewal-failed", name="shop.example.com"}', values: 1x10 stale}
+      - {series: 'swarm_alert_firing{kind="certificate-expiring", name="*.example.com"}', values: 1x10 stale}
       - {series: 'swarm_webhook_consecutive_failures{webhook="dead"}', values: 1+1x30}
       - {series: 'swarm_webhook_consecutive_failures{webhook="recovered"}', values: 1x5 0x25}
     alert_rule_test:
@@ -138,6 +141,27 @@ tests:
             exp_annotations:
               summary: A disk of node w1 is nearly full
               description: "It holds the node's state or the engine's images and volumes. Which one: swarm alert status"
+      - eval_time: 1m
+        alertname: SwarmIngressDown
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: ingress-down, name: "w2"}
+            exp_annotations:
+              summary: Node w2 serves no routes
+              description: "The reason: swarm route ls"
+      - eval_time: 1m
+        alertname: SwarmRouteRenewalFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: renewal-failed, name: "shop.example.com"}
+            exp_annotations:
+              summary: The certificate of shop.example.com cannot be renewed
+              description: "The reason: swarm route ls"
+      - eval_time: 1m
+        alertname: SwarmRouteCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: certificate-expiring, name: "*.example.com"}
+            exp_annotations:
+              summary: The certificate of *.example.com has less than a tenth of its lifetime left
+              description: "The reason: swarm route ls"
       - eval_time: 7m
         alertname: SwarmServiceDown
       - eval_time: 11m

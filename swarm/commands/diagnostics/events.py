@@ -19,6 +19,7 @@ from swarm.commands.common.parse import parse_duration_s
 from swarm.model.alerts import AlertKind
 from swarm.model.ids import Instant
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
+from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import SwarmError
@@ -45,7 +46,7 @@ FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
 """The keys that `--filter` accepts, each with a function that returns an event's values."""
 FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {
     "type": [*EventSubject],
-    "action": [*EventAction, *VolumeAction, *AlertKind],
+    "action": [*dict.fromkeys([*EventAction, *VolumeAction, *CertificateAction, *AlertKind])],
 }
 """The allowed values for each filter key that accepts only a fixed set of values."""
 

@@ -20,10 +20,19 @@ from swarm.model.specs import Global, Replicated
 from swarm.model.stacks import ReleaseKind, ReleasePhase, ReleaseResult
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.alerts.disks import describe_low_disk
 from swarm.plan.cron.history import SCHEDULE_STOPPED_SKIP_REASON
-from swarm.plan.volumes.explain import format_span
+from swarm.plan.formatting import format_span
+from swarm.plan.ingress.certificate_health import (
+    describe_expiry,
+    get_expiring_time,
+    get_renewal_alert_time,
+    is_certificate_in_use,
+    is_renewal_failing,
+)
+from swarm.plan.ingress.node_health import describe_proxy_failure, is_selected_for_ingress
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
 
@@ -38,6 +47,10 @@ SERVICE_GRACE_S = 60.0
 SERVICE_STARTUP_GRACE_S = 600.0
 """The grace period while a task's first attempt is in progress. An image pull or a start period may take minutes."""
 DISK_GRACE_S = 60.0
+INGRESS_GRACE_S = 60.0
+"""Seconds for which an ingress node must serve no routes. Restarting its proxy or upgrading its daemon takes less."""
+EXPIRY_GRACE_S = 120.0
+"""Seconds for which a certificate must be expiring. After an outage of the whole cluster, renewal needs time to catch up."""
 COPY_GRACE_S = 120.0
 """Seconds for which a copy must be overdue. After an outage of the whole cluster, replication needs time to catch up."""
 FIRST_COPY_GRACE_S = 900.0
@@ -277,6 +290,47 @@ def evaluate_copies(view: StoreView, id: str, now: Instant) -> Evaluation:
     return Problem(volume.name, _append_reason(text, error), grace_s, since=since if error else None)
 
 
+def evaluate_ingress_node(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a node that should serve routes and does not. An unreachable node has an alert of its own."""
+    node = view.node(NodeId(id))
+    if node is None:
+        return Healthy("the node was removed")
+    if not view.routes.has_routes or not is_selected_for_ingress(get_ingress_settings(view), node):
+        return Healthy("the node no longer needs to serve routes")
+    if node.status.state.is_unreachable:
+        return None
+    if text := describe_proxy_failure(view, node):
+        # The report has no timestamp, so a new leader assumes that the grace period is over.
+        return Problem(format_node_name(view, node.id), text, INGRESS_GRACE_S, since=NEVER)
+    return Healthy("the node serves routes again", RECOVERY_HOLD_S)
+
+
+def evaluate_renewal(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report a certificate whose renewal has been failing for a while. A host that never had a certificate is not
+    reported, because services are often deployed long before their DNS records move.
+    """
+    certificate = view.certificates.get(id)
+    if certificate is None or not is_certificate_in_use(view, certificate):
+        return Healthy("the certificate is no longer in use")
+    if not is_renewal_failing(certificate):
+        return Healthy("renewal no longer fails")
+    if now < (due_at := get_renewal_alert_time(certificate)):
+        return Healthy("the certificate was renewed", expires_at=due_at)
+    return Problem(id, describe_expiry(certificate, now))
+
+
+def evaluate_expiry(view: StoreView, id: str, now: Instant) -> Evaluation:
+    """Report an automatic or custom certificate that is in use and is about to expire."""
+    certificate = view.certificates.get(id)
+    if certificate is None or not is_certificate_in_use(view, certificate):
+        return Healthy("the certificate is no longer in use")
+    if now < (due_at := get_expiring_time(certificate)):
+        return Healthy("the certificate was replaced", expires_at=due_at)
+    return Problem(
+        id, describe_expiry(certificate, now), EXPIRY_GRACE_S, since=due_at if certificate.is_custom else None
+    )
+
+
 def _append_reason(text: str, reason: str) -> str:
     return f"{text}: {reason}" if reason else text
 
@@ -289,5 +343,8 @@ CONDITIONS: Final[Mapping[str, Callable[[StoreView, str, Instant], Evaluation]]]
     AlertKind.RUN_MISSED: evaluate_missed_run,
     AlertKind.DISK_LOW: evaluate_disks,
     AlertKind.COPY_OVERDUE: evaluate_copies,
+    AlertKind.INGRESS_DOWN: evaluate_ingress_node,
+    AlertKind.RENEWAL_FAILED: evaluate_renewal,
+    AlertKind.CERTIFICATE_EXPIRING: evaluate_expiry,
 }
 """The condition of each kind of alert. It takes the store key of the object to evaluate."""

@@ -17,11 +17,12 @@ from itertools import count
 from attrs import define, evolve, field
 
 from swarm.model.alerts import Alert, AlertKind
+from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
 from swarm.model.hidden import redact_mount_passwords
 from swarm.model.ids import IdGenerator, Instant, NodeId
-from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.objects import Cluster, Node, Service, Task, Volume
 from swarm.model.stacks import Release, Stack
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
@@ -47,6 +48,10 @@ the nodes have found the leader.
 """
 _NODE_TASKS = "node-tasks"
 """The prefix of a key that stands for all services that have a task on a node."""
+_ALL_PROXIES = "all-proxies/"
+"""The key that stands for the `ingress-down` conditions of all nodes."""
+_ALL_CERTIFICATES = "all-certificates/"
+"""The key that stands for the conditions of all certificates."""
 
 
 @define
@@ -79,7 +84,7 @@ class AlertsPlanner:
 
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[AlertsMemory, Iterable[str]]:
         """Return the initial memory and the keys of all objects, including removed ones that still have a firing alert."""
-        objects = (*view.nodes(), *view.services(), *view.stacks.all(), *view.volumes.all())
+        objects = (*view.nodes(), *view.services(), *view.stacks.all(), *view.volumes.all(), *view.certificates.all())
         keys = [key for object in objects for key in _list_object_keys(object)]
         keys += [f"{alert.kind}/{alert.object_id}" for alert in view.alerts.list_firing() if alert.kind in CONDITIONS]
         return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), keys
@@ -98,6 +103,7 @@ class AlertsPlanner:
         keys = _list_object_keys(object)
         if isinstance(object, Node) and _is_down(event.before) != _is_down(event.after):
             return (*keys, f"{_NODE_TASKS}/{object.id}")
+        keys += _list_dependent_ingress_keys(event)
         # A job that has just lost its schedule may still have a firing alert.
         return (*keys, *_list_object_keys(event.before)) if isinstance(object, Service) else keys
 
@@ -116,6 +122,12 @@ class AlertsPlanner:
             if kind == _NODE_TASKS:
                 tasks = (task for task in view.tasks_of_node(NodeId(id)) if task.is_on_node)
                 again |= {f"{AlertKind.SERVICE_DOWN}/{task.service_id}": None for task in tasks}
+                continue
+            if key == _ALL_PROXIES:
+                again |= {f"{AlertKind.INGRESS_DOWN}/{node.id}": None for node in view.nodes()}
+                continue
+            if key == _ALL_CERTIFICATES:
+                again |= {it: None for certificate in view.certificates.all() for it in _list_object_keys(certificate)}
                 continue
             if id in memory.quarantined_ids:
                 continue
@@ -196,7 +208,7 @@ def _list_object_keys(object: object) -> tuple[str, ...]:
     """Return the keys of the conditions that apply to a stored object."""
     match object:
         case Node(id=id):
-            return f"{AlertKind.NODE_DOWN}/{id}", f"{AlertKind.DISK_LOW}/{id}"
+            return f"{AlertKind.NODE_DOWN}/{id}", f"{AlertKind.DISK_LOW}/{id}", f"{AlertKind.INGRESS_DOWN}/{id}"
         case Service(id=id) if object.spec.schedule is not None:
             return f"{AlertKind.RUN_FAILED}/{id}", f"{AlertKind.RUN_MISSED}/{id}"
         case Service(id=id):
@@ -205,6 +217,32 @@ def _list_object_keys(object: object) -> tuple[str, ...]:
             return (f"{AlertKind.RELEASE_FAILED}/{name}",)
         case Volume():
             return (f"{AlertKind.COPY_OVERDUE}/{object.id}",)
+        case HostCertificate(host=host):
+            return _list_certificate_keys(host)
+    return ()
+
+
+def _list_certificate_keys(host: str) -> tuple[str, ...]:
+    return f"{AlertKind.RENEWAL_FAILED}/{host}", f"{AlertKind.CERTIFICATE_EXPIRING}/{host}"
+
+
+def _list_dependent_ingress_keys(event: Event) -> tuple[str, ...]:
+    """Return the keys of the other objects whose conditions depend on the changed routes, settings or certificate."""
+    before, after = event.before, event.after
+    match event.object:
+        case Service():
+            old, new = (it.spec.routes if isinstance(it, Service) else () for it in (before, after))
+            changed = {(route.host, route.has_tls) for route in old} ^ {(route.host, route.has_tls) for route in new}
+            names = sorted({name for host, _ in changed for name in (host, to_wildcard(host))})
+            keys = [key for name in names for key in _list_certificate_keys(name)]
+            return (*keys, _ALL_PROXIES) if bool(old) != bool(new) else tuple(keys)
+        case Cluster() if isinstance(before, Cluster) and isinstance(after, Cluster):
+            return (_ALL_PROXIES,) if before.settings.ingress != after.settings.ingress else ()
+        case HostCertificate(host=host) if any(
+            isinstance(it, HostCertificate) and it.is_custom for it in (before, after)
+        ):
+            # A custom wildcard takes the place of automatic certificates, and a host's custom one that of the wildcard.
+            return (_ALL_CERTIFICATES,) if host.startswith("*.") else _list_certificate_keys(to_wildcard(host))
     return ()
 
 

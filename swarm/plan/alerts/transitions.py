@@ -20,6 +20,9 @@ _OBJECT_TYPES: Final[Mapping[str, str]] = {
     AlertKind.RUN_MISSED: "service",
     AlertKind.DISK_LOW: "node",
     AlertKind.COPY_OVERDUE: "volume",
+    AlertKind.INGRESS_DOWN: "node",
+    AlertKind.RENEWAL_FAILED: "host",
+    AlertKind.CERTIFICATE_EXPIRING: "host",
 }
 
 

@@ -15,11 +15,11 @@ from swarm.model.volumes.markers import DirectoryRole
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
-from swarm.plan.formatting import format_list, format_size
+from swarm.plan.formatting import format_list, format_size, format_span
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.directories import DirectoryRelation, classify_directory, find_conflicts
-from swarm.plan.volumes.explain import find_volume_loss, format_span
+from swarm.plan.volumes.explain import find_volume_loss
 from swarm.plan.volumes.failover import find_lost_primary
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle
 from swarm.plan.volumes.readiness import find_volume_problem

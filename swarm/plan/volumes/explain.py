@@ -11,7 +11,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.formatting import format_list
+from swarm.plan.formatting import format_list, format_span
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.consumers import find_unfinished_consumers
@@ -110,11 +110,3 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
         f"bring node {node_name} back; or, if the node is powered off, run `swarm node fence {node_name}` "
         "to fail over to the copy",
     )
-
-
-def format_span(seconds: float) -> str:
-    """Format a duration in a single unit, such as `40 s`, `4 min`, `3 h` or `2 days`."""
-    for unit, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds // length:.0f} {unit}"
-    return f"{max(0.0, seconds):.0f} s"

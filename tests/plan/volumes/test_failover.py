@@ -12,7 +12,8 @@ from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.volumes.explain import VolumeLoss, find_departed_node_problem, find_volume_loss, format_span
+from swarm.plan.formatting import format_span
+from swarm.plan.volumes.explain import VolumeLoss, find_departed_node_problem, find_volume_loss
 from swarm.plan.volumes.failover import (
     abandon_node_volumes,
     apply_failover_report,

@@ -161,6 +161,27 @@ groups:
           summary: "A disk of node {{ $labels.name }} is nearly full"
           description: "It holds the node's state or the engine's images and volumes. Which one: swarm alert status"
 
+      - alert: SwarmIngressDown
+        expr: swarm_alert_firing{kind="ingress-down"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.name }} serves no routes"
+          description: "The reason: swarm route ls"
+
+      - alert: SwarmRouteRenewalFailed
+        expr: swarm_alert_firing{kind="renewal-failed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.name }} cannot be renewed"
+          description: "The reason: swarm route ls"
+
+      - alert: SwarmRouteCertificateExpiring
+        expr: swarm_alert_firing{kind="certificate-expiring"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.name }} has less than a tenth of its lifetime left"
+          description: "The reason: swarm route ls"
+
       - alert: SwarmWebhookFailing
         expr: swarm_webhook_consecutive_failures > 0
         for: 10m

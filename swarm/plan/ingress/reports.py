@@ -1,0 +1,121 @@
+"""Defines the reports on routes that are sent to clients.
+
+These classes are serialized as is, so new fields must be added at the end and have defaults. Their enums travel as
+strings, so that a client can display a value that a later release adds.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import frozen
+
+from swarm.model.ids import NEVER, Instant
+
+
+class RouteState(StrEnum):
+    """The overall state of a route, which follows from its most severe problem."""
+
+    ACTIVE = "active"
+    PENDING = "pending"
+    """The route is waiting for nodes, for its tasks, for DNS or for its first certificate."""
+    DEGRADED = "degraded"
+    """Some requests fail, or the certificate needs attention."""
+    UNAVAILABLE = "unavailable"
+    """No request reaches the service."""
+    STOPPED = "stopped"
+    """The service is scaled to 0."""
+
+
+class CertificateState(StrEnum):
+    """The state of the certificate that the proxies present for a route's host."""
+
+    OFF = "off"
+    """The host is served over plain HTTP."""
+    PENDING = "pending"
+    MISSING = "missing"
+    """The host has no certificate, and a problem explains why."""
+    VALID = "valid"
+    EXPIRING = "expiring"
+    EXPIRED = "expired"
+
+
+class Severity(StrEnum):
+    """The effect of a problem on a route. The members are in descending order of severity."""
+
+    OUTAGE = "outage"
+    WARNING = "warning"
+    PENDING = "pending"
+    """A step that normally finishes without intervention. Commands wait for it."""
+    NOTE = "note"
+
+
+class ProblemKind(StrEnum):
+    """The cause of a route's problem. The values are stable, because scripts read them."""
+
+    NO_INGRESS_NODE = "no-ingress-node"
+    NODE_FAILED = "node-failed"
+    NODE_PENDING = "node-pending"
+    PROXY_OUTDATED = "proxy-outdated"
+    CONFLICT = "conflict"
+    CANARY = "canary"
+    NO_TASK = "no-task"
+    STOPPED = "stopped"
+    PORT_CLOSED = "port-closed"
+    NO_DNS = "no-dns"
+    CERTIFICATE = "certificate"
+
+
+@frozen
+class RouteProblem:
+    """A reason why a route does not work, or does not work yet."""
+
+    kind: str
+    """A `ProblemKind` value."""
+    severity: str
+    """A `Severity` value."""
+    text: str
+    """A sentence that names the host, task or node. Parts of it come from nodes and from the CA."""
+    node: str = ""
+    """The name of the node whose proxy has the problem, or empty."""
+
+
+@frozen
+class RouteStatus:
+    """One route of one service, and its current state."""
+
+    host: str
+    path: str
+    service: str
+    url: str
+    """The address at which clients reach the route."""
+    state: str
+    """A `RouteState` value."""
+    certificate: str
+    """A `CertificateState` value."""
+    certificate_expires_at: Instant = NEVER
+    has_custom_certificate: bool = False
+    port: int = 0
+    redirect: str = ""
+    share: int = 0
+    problems: tuple[RouteProblem, ...] = ()
+    """The problems, most severe first."""
+
+
+@frozen
+class RouteProgress:
+    """A report to a command that waits for routes. Its size does not depend on the number of routes."""
+
+    waits_for: str = ""
+    """A description of what the command is waiting for, or empty if the wait is over."""
+    is_serving: bool = False
+    """Whether the nodes have the routes and the tasks accept connections, so that only certificates may be pending."""
+    failure: str = ""
+    """The reason why the command should give up. It is set only after a grace period."""
+    urls: tuple[str, ...] = ()
+    omitted_urls: int = 0
+    problems: tuple[RouteProblem, ...] = ()
+    """The distinct problems of the routes, most severe first."""
+    omitted_problems: int = 0
+    terms: str = ""
+    """A sentence that names the CA's terms of service, if these are the cluster's first routes with automatic certificates."""
