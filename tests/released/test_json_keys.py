@@ -77,6 +77,7 @@ log
 network create x
 network inspect x
 network ls
+route ls
 network rm x
 node activate x
 node demote x

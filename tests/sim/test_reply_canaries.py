@@ -57,6 +57,7 @@ from swarm.wire.messages import (
     overview,
     rebalance,
     roots,
+    routes,
     secrets,
     stacks,
     usage,
@@ -178,6 +179,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (images.LookUpImage("bank-web", "bank_web"), users.CreateAccessToken("viewer", 3600))
     yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
     yield alerts.ListAlerts(includes_resolved=True)
+    yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))

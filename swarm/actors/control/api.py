@@ -21,6 +21,7 @@ from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.one_off_api import OneOffApi
 from swarm.actors.control.requests import ReplyBuilder
+from swarm.actors.control.routes_api import RoutesApi
 from swarm.actors.control.services.why import add_scaling_notes, explain_service_tasks
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.streams.event_watch import follow_events
@@ -107,7 +108,7 @@ def prepare_requested_spec(
     ) and not get_registry_auth(restored) else warnings
 
 
-class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, VolumesApi):
+class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesApi):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
@@ -248,14 +249,17 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, VolumesApi):
     @handles(api.ExplainService)
     def explain_service(self, request: api.ExplainService, turn: Turn[api.ServiceExplanation]) -> None:
 
-        def build_reply(view: StoreView) -> api.ServiceExplanation:
+        async def build_reply() -> api.ServiceExplanation:
+            view = await self._read_latest_view()
             service = find_service(view, request.who)
             explanation = explain_service_tasks(
                 view, service, self._clock.now(), self._manager.aside.describe_reason(service.id)
             )
-            return add_scaling_notes(explanation, view, service, self._manager.usages, self._clock.monotonic())
+            explanation = add_scaling_notes(explanation, view, service, self._manager.usages, self._clock.monotonic())
+            routes = await run_in_slices(self._make_route_assessor(view).assess_services([service]))
+            return evolve(explanation, routes=tuple(routes))
 
-        self._serve_read(turn, False, build_reply)
+        self.answer_in_job(turn, build_reply)
 
     @handles(api.WatchService)
     def watch_service(self, request: api.WatchService, turn: StreamTurn[ServiceProgress]) -> None:

@@ -73,6 +73,7 @@ from swarm.plan import rebalance
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.cluster_events import ClusterEvent, EventSubject
 from swarm.plan.doctor.facts import Finding
+from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.what_if.results import (
     PredictedFailover,
@@ -142,6 +143,7 @@ ReplyFieldRule: TypeAlias = Visibility | FieldFilter
 PUBLIC_EVENT_SUBJECTS = frozenset(
     {
         EventSubject.ALERT,
+        EventSubject.CERTIFICATE,
         EventSubject.CLUSTER,
         EventSubject.NODE,
         EventSubject.SERVICE,
@@ -374,7 +376,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         dependency_failure=filter_text,
     ),
     TaskAddress: _build_field_rules("network address address_ipv6"),
-    ServiceExplanation: _build_field_rules("view slots scaled", notes=_filter_texts),
+    ServiceExplanation: _build_field_rules("view slots scaled routes", notes=_filter_texts),
     SlotExplanation: _build_field_rules("task placed", text=filter_text, advice=filter_text, nodes=_filter_texts),
     TaskView: _build_field_rules("task service_name node_name image name set_aside usage is_node_down"),
     Task: _build_field_rules(
@@ -424,6 +426,16 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         last_error=filter_text,
         hopeless=filter_text,
         notes=_filter_texts,
+    ),
+    RouteStatus: _build_field_rules(
+        "host path service url state certificate certificate_expires_at has_custom_certificate port redirect share problems"
+    ),
+    RouteProblem: _build_field_rules("kind severity node", text=filter_text),
+    RouteProgress: _build_field_rules(
+        "is_serving urls omitted_urls problems omitted_problems",
+        waits_for=filter_text,
+        failure=filter_text,
+        terms=filter_text,
     ),
     ServiceWriteResult: _build_field_rules("service plan left_out", warnings=_filter_texts),
     PlanLine: _build_field_rules("verb slot node_name", text=filter_text),
@@ -583,7 +595,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "nodes services tasks gone begins more now failing usages releases", events=_filter_events
     ),
     WhatIfResult: _build_field_rules(
-        "tasks ending staying outages managers managers_left left_out failovers moves finishing"
+        "tasks ending staying outages managers managers_left left_out failovers moves finishing lost_proxies proxies_left"
     ),
     PredictedTask: _build_field_rules("name origin to after_s left_behind", text=filter_text),
     PredictedOutage: _build_field_rules("service seconds"),

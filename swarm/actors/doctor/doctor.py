@@ -19,6 +19,7 @@ from attrs import evolve, frozen
 import swarm
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.requests import OperatorApiActor, closing_sink
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.doctor.examiner import map_concurrently
 from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, examine_node, send_examiner_request
 from swarm.actors.doctor.service_probes import run_service_probes
@@ -48,8 +49,10 @@ from swarm.plan.doctor.node_findings import (
 )
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select_probe_pairs
 from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
+from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.doctor.service_health import check_service_health
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
+from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.leases import find_lease_holders
 from swarm.plan.requests.lookup import find_node, require_cluster
@@ -119,6 +122,7 @@ class Doctor(OperatorApiActor):
         used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
         findings += await self._evaluate_volumes_and_services(view)
+        findings += await self._evaluate_routes(view)
         write_s = 0.0
         if target_node is None:
             write_s, problems = await self._measure_commit_latency()
@@ -241,6 +245,13 @@ class Doctor(OperatorApiActor):
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         return findings
+
+    async def _evaluate_routes(self, view: StoreView) -> list[Finding]:
+        if not view.routes.has_routes:
+            return []
+        assessor = RouteAssessor(view, self._clock.now(), self._manager.ingress.list_pending_nodes)
+        routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))
+        return list(check_routes(assessor.health, routes))
 
 
 async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
+from swarm.plan.formatting import format_list
 from swarm.plan.what_if.results import PredictedTask, WhatIfResult
 from swarm.wire.messages.what_if import RunWhatIf
 
@@ -52,6 +53,13 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
             yield f"{managers_left}: the cluster keeps working."
         else:
             yield f"{managers_left}: the cluster keeps working, but must not lose another manager."
+    if prediction.lost_proxies and prediction.proxies_left:
+        yield (
+            f"Routes are still served by {output.format_count(prediction.proxies_left, 'node')}, but DNS or a load "
+            f"balancer must stop sending clients to {format_list(prediction.lost_proxies)}."
+        )
+    elif prediction.lost_proxies:
+        yield "No ingress node is left, so all routes are unavailable."
     yield from (f"{text}." for text in prediction.describe_data_loss())
     for move in prediction.moves:
         where = f"moves from {move.origin} to {move.to}" if move.to else f"stays behind on {move.origin}"
@@ -74,7 +82,7 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
     ]
     if any(parts):
         yield "; ".join(filter(None, parts)) + "."
-    elif not (prediction.moves or prediction.failovers):
+    elif not (prediction.moves or prediction.failovers or prediction.lost_proxies):
         yield "Nothing would change."
 
 

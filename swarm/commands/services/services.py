@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -23,6 +23,7 @@ from swarm.commands.common.context import (
 from swarm.commands.common.input import PAYLOAD_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
 from swarm.commands.compose.source.env_files import parse_raw_env_file
+from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.cron import format_schedule
 from swarm.commands.services.cron_runs import wait_for_run_result
 from swarm.commands.services.fields import build_spec_fields
@@ -35,6 +36,7 @@ from swarm.model.objects import Revision
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import Availability, NodeState, UpdateState
 from swarm.model.store.node_names import build_node_names, format_revision_author
+from swarm.plan.ingress.reports import RouteStatus
 from swarm.wire.messages.control import (
     CreateService,
     ExplainService,
@@ -96,8 +98,11 @@ def update(
     flags = load_file_flags(flags)
     should_resolve = "image" in flags and not flags.get("no_resolve_image")
     silent: set[str] = set()
+    had_routes = False
 
     def change_spec(spec: ServiceSpec) -> ServiceSpec:
+        nonlocal had_routes
+        had_routes = bool(spec.routes)
         new = build_updated_spec(spec, flags, command)
         if not plan_only:
             confirm_large_scale_up(context, spec, new)
@@ -111,7 +116,9 @@ def update(
     job = written.service
     # A scheduled job has always converged, so a forced update waits for the run that it has started instead.
     awaits_run = bool(flags.get("force")) and job.spec.schedule is not None and not (plan_only or wait.detach)
-    _report_and_wait(context, written, plan_only, evolve(wait, detach=True) if awaits_run else wait)
+    _report_and_wait(
+        context, written, plan_only, evolve(wait, detach=True) if awaits_run else wait, had_routes=had_routes
+    )
     if awaits_run:
         wait_for_run_result(context, job, job.job_iteration + 1, wait)
 
@@ -212,6 +219,8 @@ def _report_and_wait(
     plan_only: bool,
     wait: WaitOptions,
     empty_plan_message: str = "nothing would change",
+    *,
+    had_routes: bool = False,
 ) -> None:
     output.warn(result.warnings)
     if plan_only:
@@ -219,8 +228,11 @@ def _report_and_wait(
         return
     context.show(result.service, [result.service.id])
     output.flush_stdout()  # Show the result before waiting.
+    wait = wait.start_timer()
     if not wait.detach:
         wait_for_service(context, result.service, wait)
+    if result.service.spec.routes or had_routes:
+        wait_for_routes(context, [result.service], wait, may_be_first=not had_routes)
 
 
 def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message: str) -> None:
@@ -335,6 +347,15 @@ def _print_history(context: Context, revisions: Iterable[Revision]) -> None:
     output.print_table(("REVISION", "CREATED", "BY", "CHANGE", "RUNS"), rows)
 
 
+def _format_routes(routes: Iterable[RouteStatus]) -> Iterator[str]:
+    """Yield a line for each route, followed by those of its problems that no earlier route has."""
+    seen: set[str] = set()
+    for route in routes:
+        yield f"  {route.url}  {route.state}"
+        yield from (f"      {problem.text}" for problem in route.problems if problem.text not in seen)
+        seen.update(problem.text for problem in route.problems)
+
+
 def explain_service(context: Context, name_or_id: str) -> None:
     """Explain why each task runs where it does, and what would let the pending tasks be scheduled."""
     answer = context.ask(ExplainService(name_or_id))
@@ -344,6 +365,7 @@ def explain_service(context: Context, name_or_id: str) -> None:
     spec = answer.view.service.spec
     lines = [f"{spec.name}: {format_status(answer.view)}, {format_mode(spec.mode)}"]
     lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled))]
+    lines += _format_routes(answer.routes)
     explained: dict[tuple[tuple[str, ...], str], str] = {}
     for slot in answer.slots:
         name = slot.task.name

@@ -21,6 +21,8 @@ from swarm.commands.common.progress import (
     wait_for_service,
     wait_for_services,
 )
+from swarm.commands.ingress.waiting import wait_for_routes
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.users import UserRole, is_in_stack
@@ -145,12 +147,36 @@ def roll_back(context: Context, name: str, number: int | None, plan: bool, wait:
 def wait_for_deploy(
     context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
 ) -> None:
-    """Wait for the release, if there is one, then for the unfinished services and for those that are being removed."""
-    if wait.detach:
-        if result.release:
-            _wait_for_start(context, WatchRelease(name, result.release))
-        return
+    """Wait for the release, if there is one, then for the services, and then for the stack's routes."""
     wait = wait.start_timer()
+    if not wait.detach:
+        _wait_for_services(context, name, result, services_before, wait)
+    elif result.release:
+        _wait_for_start(context, WatchRelease(name, result.release))
+    _wait_for_stack_routes(context, name, result, services_before, wait)
+
+
+def _wait_for_stack_routes(
+    context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
+) -> None:
+    """Wait for the routes of all of the stack's services, so that an unchanged redeploy also reports their state."""
+    services = services_before
+    if any(step.kind == "service" for step in result.steps):
+        services = [view.service for view in context.ask(ListServices())]
+    had_routes = {service.id for service in services_before if service.spec.routes}
+    routed = [
+        service
+        for service in services
+        if service.spec.labels.get(STACK_LABEL) == name and (service.spec.routes or service.id in had_routes)
+    ]
+    if routed:
+        wait_for_routes(context, routed, wait, may_be_first=not had_routes)
+
+
+def _wait_for_services(
+    context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
+) -> None:
+    """Wait for the release, if there is one, then for the unfinished services and for those that are being removed."""
     if result.release:
         _follow_release(context, WatchRelease(name, result.release), wait)
     wait_for_services(context, result.unfinished, wait)

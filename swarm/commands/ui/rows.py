@@ -30,6 +30,7 @@ from swarm.model.states import (
 from swarm.model.usage import TaskUsage
 from swarm.plan.alerts.transitions import RESOLVE_ACTION
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
+from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
 from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
@@ -298,6 +299,7 @@ def build_node_row(view: NodeView) -> NodeRow:
     tone, state = _classify_node(view)
     notes = [node.status.message if node.status.state is not NodeState.READY else ""]
     notes += [f"{kind} is not responding" for kind in description.silent]
+    notes += [f"serves no routes: {description.proxy_error}"] if description.proxy_error else []
     notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,
@@ -336,6 +338,9 @@ _EVENT_STYLES: dict[str, tuple[Tone, str]] = {
     EventAction.STOP: (Tone.IDLE, "stopped"),
     EventAction.FAIL: (Tone.BAD, "failed"),
     EventAction.SKIP: (Tone.WAITING, "was left out"),
+    CertificateAction.ISSUE: (Tone.GOOD, "issued"),
+    CertificateAction.RENEW: (Tone.GOOD, "renewed"),
+    CertificateAction.SET: (Tone.GOOD, "set"),
     VolumeAction.CONFLICT: (Tone.BAD, "has a conflict"),
     VolumeAction.RESOLVE: (Tone.GOOD, "conflict resolved"),
     VolumeAction.FOLLOW: (Tone.WAITING, "has newer data"),
@@ -415,8 +420,9 @@ def group_explanations(explanation: ServiceExplanation) -> dict[str, Any]:
     for slot in explanation.slots:
         groups.setdefault((slot.placed, slot.text, slot.advice, slot.nodes), []).append(slot)
     ordered = sorted(groups.values(), key=lambda slots: (slots[0].placed, -len(slots)))
+    route_problems = dict.fromkeys(problem.text for route in explanation.routes for problem in route.problems)
     return {
-        "notes": explanation.notes,
+        "notes": (*explanation.notes, *[*route_problems][:EXPLANATION_GROUPS_MAX]),
         "groups": [
             {
                 "is_placed": slots[0].placed,

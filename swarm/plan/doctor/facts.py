@@ -46,6 +46,8 @@ class Check(StrEnum):
     VOLUME = "volume"
     SERVICE = "service"
     ACCESS = "access"
+    INGRESS = "ingress"
+    ROUTE = "route"
 
 
 @frozen

@@ -20,6 +20,7 @@ from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.store import Store
 from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.ingress.nodes import list_ingress_nodes
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, LeaseTracker
 from swarm.plan.nodes.liveness import (
@@ -77,6 +78,7 @@ def predict_scenario(
     managers = [node for node in store.nodes() if node.manager is not None]
     survivors = [node for node in managers if node.status.state is NodeState.READY and node.id not in scenario.lost]
     result = WhatIfResult(managers=len(managers), managers_left=len(survivors))
+    result = _add_lost_proxies(result, store, scenario)
     before = [task for id in sorted(scenario.lost | scenario.drained) for task in _iter_active_tasks(store, id)]
     waiting = [task for task in store.pending_tasks() if task.is_live] if scenario.added else []
     running = {id: _list_running_tasks(store, id) for id in dict.fromkeys(task.service_id for task in before)}
@@ -245,6 +247,13 @@ def _may_fail_over(store: Store, scenario: WhatIfScenario) -> bool:
 
 
 # --- the results ---------------------------------------------------------------------------------------------------
+def _add_lost_proxies(result: WhatIfResult, store: Store, scenario: WhatIfScenario) -> WhatIfResult:
+    nodes = list_ingress_nodes(store) if store.routes.has_routes else []
+    serving = [node.id for node in nodes if not node.status.state.is_unreachable and not node.description.proxy_error]
+    lost = sorted(format_node_name(store, id) for id in serving if id in scenario.lost)
+    return evolve(result, lost_proxies=tuple(lost), proxies_left=len(serving) - len(lost))
+
+
 def _iter_active_tasks(store: Store, id: NodeId) -> Iterator[Task]:
     for task in store.tasks_of_node(id):
         if task.is_live and task.status.state <= TaskState.RUNNING:

@@ -82,6 +82,10 @@ class WhatIfResult:
     """The volumes on drained nodes, sorted by name."""
     finishing: int = 0
     """The number of job tasks that run to completion on a drained node."""
+    lost_proxies: tuple[str, ...] = ()
+    """The names of the lost nodes that serve routes. A drained node keeps serving them."""
+    proxies_left: int = 0
+    """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
 
     @property
     def has_quorum(self) -> bool:

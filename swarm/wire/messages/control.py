@@ -17,6 +17,7 @@ from swarm.model.states import Role
 from swarm.model.usage import TaskUsage
 from swarm.moved import add_released_names
 from swarm.plan.autoscale import ScaleStep
+from swarm.plan.ingress.reports import RouteStatus
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.node import TaskLogLine
@@ -91,6 +92,7 @@ class ServiceExplanation:
     """Notes on the whole service, and on nodes where a global service has no task."""
     scaled: tuple[ScaleStep, ...] = ()
     """The most recent autoscaling steps of the service, newest first."""
+    routes: tuple[RouteStatus, ...] = ()
 
 
 @frozen

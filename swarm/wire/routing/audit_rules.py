@@ -207,6 +207,7 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
     people.token.exchange
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
+    routes.list routes.progress
     stacks.history stacks.progress stacks.upload
     images.lookup uploads.chunk uploads.complete
 """.split())  # noqa: SIM905  # fmt: skip

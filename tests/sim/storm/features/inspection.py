@@ -18,6 +18,7 @@ from swarm.wire.messages.images import ListImages
 from swarm.wire.messages.networks import ListNetworks
 from swarm.wire.messages.overview import WatchCluster
 from swarm.wire.messages.rebalance import PlanRebalance
+from swarm.wire.messages.routes import ListRoutes, WatchRoutes
 from swarm.wire.messages.volumes import ListVolumes
 from swarm.wire.messages.what_if import RunWhatIf
 from tests.sim.storm.features.base import Action, Feature, get_target_actor
@@ -36,11 +37,13 @@ class Inspection(Feature):
         requests: list[Request[Any]] = [
             ExplainService(name), ExplainService(name), ListRevisions(name), ListTasks(), RunWhatIf(lost=(node,)),
             RunWhatIf(drained=(node,), added=1), PlanRebalance(), ListImages(), ListNetworks(), ListVolumes(),
+            ListRoutes(),
         ]  # fmt: skip
         await self.story.ask(self.draw.pick(requests))
 
     async def watch(self) -> None:
-        await self._follow(self.draw.pick((ExamineCluster(), WatchCluster(), FollowEvents())))
+        routes = WatchRoutes(tuple(sorted(self.world.checkers.store.routes.list_services())), WATCH_S / 2)
+        await self._follow(self.draw.pick((ExamineCluster(), WatchCluster(), FollowEvents(), routes)))
 
     async def exec(self) -> None:
         await self._follow(RunExec(self.pick_service().spec.name, ExecSpec(("true",)), self.draw.new()))

@@ -1,0 +1,1 @@
+"""Implements the commands for routes and their certificates."""

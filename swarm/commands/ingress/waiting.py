@@ -1,0 +1,83 @@
+"""Waits for the routes of services that have converged, and prints their addresses. The leader decides when the wait
+is over; see `plan/ingress/progress.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode, exit_with_error
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.model.objects import Service
+from swarm.plan.ingress.reports import RouteProblem, RouteProgress, Severity
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.routes import WatchRoutes
+
+DETACHED_TIMEOUT_S = 3.0
+"""The longest time that a command with `--detach` waits for the one report that names the CA's terms."""
+_STATUS_HINT = "see `swarm route ls`"
+_FAILURE_HINT = (
+    f"the change was applied, and the cluster keeps trying; {_STATUS_HINT}, or wait longer with --timeout 10m"
+)
+
+
+def wait_for_routes(
+    context: Context, services: Sequence[Service], wait: WaitOptions, *, may_be_first: bool = True
+) -> None:
+    """Wait until the services' routes are served, then print their problems and addresses.
+
+    Exit with an error if no request can reach a service. A certificate never causes an error, even after a timeout.
+    `may_be_first` is False if the caller knows that the cluster had routes before, so the CA's terms need no mention.
+    """
+    request = WatchRoutes(
+        tuple([service.id for service in services]), wait.patience_s if wait.timeout_s is None else 0.0
+    )
+    if wait.detach:
+        if may_be_first:
+            _print_terms_without_waiting(context, request)
+        return
+    display = ProgressDisplay(wait.quiet)
+    last, has_timed_out = RouteProgress(waits_for="the state of the routes is not known yet"), False
+    try:
+        for last in iter_progress(context, request, wait, display):
+            if last.failure or not last.waits_for:
+                break
+            display.show(f"waiting: {last.waits_for}")
+    except TimeoutError:
+        has_timed_out = True
+    except KeyboardInterrupt:
+        display.end()
+        exit_after_interrupt("the change was applied", "run `swarm route ls` to see the state of the routes")
+    display.end()
+    if last.terms and may_be_first:
+        output.note(f"note: {last.terms}")
+    print_route_problems([it for it in last.problems if it.text != last.failure], last.omitted_problems, _STATUS_HINT)
+    if last.failure:
+        exit_with_error(last.failure, ExitCode.FAILED, _FAILURE_HINT)
+    if has_timed_out and not last.is_serving:
+        text = f"not converged after {wait.timeout_s:g} s: {last.waits_for}"
+        exit_with_error(text, ExitCode.NOT_CONVERGED, f"{_STATUS_HINT}; the cluster keeps trying")
+    if not wait.quiet:
+        # Addresses go to stderr because stdout holds the service's ID or a JSON document, which scripts read.
+        if last.omitted_urls:
+            output.note(f"note: `swarm route ls` lists {output.format_count(last.omitted_urls, 'more route')}")
+        for url in last.urls:
+            output.note(url)
+
+
+def _print_terms_without_waiting(context: Context, request: WatchRoutes) -> None:
+    with suppress(SwarmError):  # The change is stored, and `--detach` promises nothing more.
+        first = next(context.stream(request, timeout_s=DETACHED_TIMEOUT_S), RouteProgress())
+        if first.terms:
+            output.note(f"note: {first.terms}")
+
+
+def print_route_problems(problems: Iterable[RouteProblem], omitted: int, hint: str) -> None:
+    """Print problems as warnings or notes. If `omitted` others exist, print their number with `hint`."""
+    for problem in problems:
+        is_warning = problem.severity in (Severity.OUTAGE, Severity.WARNING)
+        output.note(f"{'warning' if is_warning else 'note'}: {problem.text}")
+    if omitted:
+        output.note(f"note: {output.format_count(omitted, 'more problem')}; {hint}")

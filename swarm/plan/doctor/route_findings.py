@@ -1,0 +1,70 @@
+"""Converts the problems of routes to findings, and adds a command that helps with each. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from swarm.plan.doctor.facts import Check, Finding
+from swarm.plan.doctor.phrases import RESTART_COMMAND, quote_for_shell
+from swarm.plan.formatting import pluralize
+from swarm.plan.ingress.node_health import OLD_NODE_MESSAGE, IngressHealth
+from swarm.plan.ingress.reports import ProblemKind, RouteProblem, RouteStatus, Severity
+
+FINDINGS_PER_KIND_MAX = 20
+"""The maximum number of findings for one kind and severity of problem. A lost DNS zone can affect a thousand hosts."""
+_INSTALL_COMMAND = "apt-get install haproxy"
+_LOG_COMMAND = "journalctl -u swarm -n 50"
+_SUGGESTION_SEVERITIES = (Severity.PENDING, Severity.NOTE)
+
+
+def check_routes(health: IngressHealth, routes: Iterable[RouteStatus]) -> Iterator[Finding]:
+    """Yield one finding for each distinct problem. `routes` must be all routes of the cluster."""
+    for problem in health.problems:
+        yield _make_finding(Check.INGRESS, problem, _suggest_node_command(problem))
+    node_kinds = (ProblemKind.NODE_FAILED, ProblemKind.PROXY_OUTDATED)
+    seen, counts = set(health.problems), Counter[tuple[str, str]]()
+    for route in routes:
+        for problem in route.problems:
+            if problem not in seen and problem.kind not in node_kinds:
+                seen.add(problem)
+                counts[problem.kind, problem.severity] += 1
+                if counts[problem.kind, problem.severity] <= FINDINGS_PER_KIND_MAX:
+                    yield _make_finding(Check.ROUTE, problem, _suggest_route_command(route, problem))
+    for (kind, severity), count in counts.items():
+        if count > FINDINGS_PER_KIND_MAX:
+            text = f"the routes have {pluralize(count - FINDINGS_PER_KIND_MAX, 'more problem')} of the kind {kind}"
+            yield _make_finding(Check.ROUTE, RouteProblem(kind, severity, text), "swarm route ls --no-trunc")
+
+
+def _make_finding(check: Check, problem: RouteProblem, remedy: str) -> Finding:
+    is_suggestion = problem.severity in _SUGGESTION_SEVERITIES
+    return Finding(check, problem.text, remedy, problem.node, on=problem.node, is_suggestion=is_suggestion)
+
+
+def _suggest_node_command(problem: RouteProblem) -> str:
+    if not problem.node:
+        return "swarm cluster inspect; swarm node ls"
+    if problem.kind == ProblemKind.PROXY_OUTDATED:
+        return RESTART_COMMAND
+    if OLD_NODE_MESSAGE in problem.text:
+        return f"swarm --version; {RESTART_COMMAND}"
+    if _INSTALL_COMMAND in problem.text:
+        return _INSTALL_COMMAND
+    return "ss -ltnp" if "in use" in problem.text else _LOG_COMMAND
+
+
+def _suggest_route_command(route: RouteStatus, problem: RouteProblem) -> str:
+    service, host = quote_for_shell(route.service), quote_for_shell(route.host)
+    if problem.node:
+        return _LOG_COMMAND
+    match problem.kind:
+        case ProblemKind.NO_DNS:
+            return f"getent ahosts {host}"
+        case ProblemKind.CERTIFICATE:
+            return "swarm cert ls"
+        case ProblemKind.PORT_CLOSED:
+            return f"swarm svc logs {service} --tail 20; swarm svc inspect {service}"
+        case ProblemKind.NO_TASK | ProblemKind.STOPPED:
+            return f"swarm svc why {service}"
+    return f"swarm route ls --filter host={host}"

@@ -1,0 +1,141 @@
+"""Decides how long a command waits for routes, and whether it fails. Pure.
+
+A command waits for routes only after their services have converged, and the leader's updates and releases never look
+at routes. So no problem of a node or a certificate can fail or roll back a release.
+
+1. While no request can reach a service, or a node or task is pending, the command waits. It gives up after a grace period.
+2. While a first certificate is being ordered, the command waits until a minute after the service changed.
+3. Every other problem is reported, and the command succeeds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from swarm.model.ids import Instant
+from swarm.model.objects import Service
+from swarm.model.specs import ServiceSpec
+from swarm.model.specs.routes import LETS_ENCRYPT_URL
+from swarm.model.store.route_checks import get_ingress_settings
+from swarm.model.store.view import StoreView
+from swarm.plan.formatting import pluralize
+from swarm.plan.ingress.reports import ProblemKind, RouteProblem, RouteProgress, RouteStatus, Severity
+from swarm.plan.ingress.status import (
+    get_previous_spec,
+    get_revision_time,
+    get_start_time,
+    list_routed_services,
+    sort_problems,
+)
+
+CERTIFICATE_WAIT_S = 60.0
+"""Seconds after a service's change during which commands wait for its certificates. Counting from the stored time of
+the change means that neither a new leader nor an unchanged redeploy starts the wait over.
+"""
+PORT_REPORT_DELAY_S = 2.5
+"""Seconds after a task's start by which its node has reported a closed port. Only then does no report mean an open port."""
+NODE_FAILURE_GRACE_S = 5.0
+"""The grace period while no node serves routes. It is short because the cause rarely goes away by itself."""
+URLS_MAX = 10
+PROBLEMS_MAX = 20
+LETS_ENCRYPT_TERMS_URL = "https://letsencrypt.org/repository/"
+"""The page with the default CA's terms, which is named until its directory has been fetched."""
+_TASK_PROBLEM_KINDS = (ProblemKind.NO_TASK, ProblemKind.PORT_CLOSED)
+_UNSERVED_SEVERITIES = (Severity.OUTAGE, Severity.PENDING)
+
+
+class RouteWait:
+    """The wait of one command. It fails once the routes have been blocked for `patience_s` seconds, or never if that is 0."""
+
+    def __init__(self, patience_s: float) -> None:
+        self._patience_s = patience_s
+        self._blocked_since_s: float | None = None
+        self._unblocked_since_s: float | None = None
+
+    def evaluate(
+        self,
+        view: StoreView,
+        services: Sequence[Service],
+        routes: Sequence[RouteStatus],
+        removals: Sequence[RouteProblem],
+        now: Instant,
+        now_s: float,
+    ) -> RouteProgress:
+        """Return the progress of `routes`, which belong to `services`.
+
+        `removals` is the result of `RouteAssessor.find_pending_removals`, and `now_s` is the current monotonic time.
+        """
+        problems = sort_problems([*(problem for route in routes for problem in route.problems), *removals])
+        urls = list(dict.fromkeys(route.url for route in routes))
+        progress = RouteProgress(
+            urls=tuple(urls[:URLS_MAX]),
+            omitted_urls=len(urls[URLS_MAX:]),
+            problems=tuple(problems[:PROBLEMS_MAX]),
+            omitted_problems=len(problems[PROBLEMS_MAX:]),
+            terms=_describe_terms(view, services),
+        )
+        blockers = [it for it in problems if it.severity in _UNSERVED_SEVERITIES and it.kind != ProblemKind.CERTIFICATE]
+        if blockers:
+            self._unblocked_since_s = None
+            if self._blocked_since_s is None:
+                self._blocked_since_s = now_s
+            is_over = self._patience_s > 0 and now_s - self._blocked_since_s >= self._get_grace_s(blockers[0])
+            return evolve(progress, waits_for=_summarize(blockers), failure=blockers[0].text if is_over else "")
+        self._blocked_since_s = None
+        if self._unblocked_since_s is None:
+            self._unblocked_since_s = now_s
+        # The limit keeps a service whose tasks are constantly replaced from holding the command for good.
+        may_check = now_s - self._unblocked_since_s < PORT_REPORT_DELAY_S
+        if may_check and any(_has_unverified_port(view, service, now) for service in services):
+            return evolve(progress, waits_for="checking that the tasks accept connections")
+        recent = {it.spec.name for it in services if 0 <= now - get_revision_time(view, it) < CERTIFICATE_WAIT_S}
+        orders = [
+            it
+            for route in routes
+            if route.service in recent
+            for it in route.problems
+            if it.severity == Severity.PENDING
+        ]
+        return evolve(progress, is_serving=True, waits_for=_summarize(sort_problems(orders)))
+
+    def _get_grace_s(self, blocker: RouteProblem) -> float:
+        is_node_outage = blocker.severity == Severity.OUTAGE and blocker.kind not in _TASK_PROBLEM_KINDS
+        return min(self._patience_s, NODE_FAILURE_GRACE_S) if is_node_outage else self._patience_s
+
+
+def _summarize(problems: Sequence[RouteProblem]) -> str:
+    if len(problems) <= 1:
+        return problems[0].text if problems else ""
+    return f"{problems[0].text} (and {pluralize(len(problems) - 1, 'other')})"
+
+
+def _has_unverified_port(view: StoreView, service: Service, now: Instant) -> bool:
+    """Return True if a task behind a route started so recently that its node may still report a closed port."""
+    if not any(route.hidden_port for route in service.spec.routes):
+        return False
+    tasks = (task for task in view.tasks_of_service(service.id) if task.is_up)
+    return any(0 <= now - get_start_time(task) < PORT_REPORT_DELAY_S for task in tasks)
+
+
+def _describe_terms(view: StoreView, services: Sequence[Service]) -> str:
+    """Name the CA's terms of service if the latest change to `services` added the cluster's first automatic certificate."""
+    ids = {service.id for service in services}
+    if not any(_needs_automatic_certificate(view, service.spec) for service in services):
+        return ""
+    for service in list_routed_services(view):
+        spec = get_previous_spec(view, service) if service.id in ids else service.spec
+        if spec is not None and _needs_automatic_certificate(view, spec):
+            return ""
+    url = get_ingress_settings(view).acme_url
+    account = view.certificates.get_account(url)
+    terms = (account.terms_url if account else "") or (LETS_ENCRYPT_TERMS_URL if url == LETS_ENCRYPT_URL else "")
+    issuer = "Let's Encrypt" if url == LETS_ENCRYPT_URL else f"the CA at {url}"
+    return f"certificates are ordered from {issuer}, which means accepting its terms of service" + (
+        terms and f": {terms}"
+    )
+
+
+def _needs_automatic_certificate(view: StoreView, spec: ServiceSpec) -> bool:
+    return any(route.has_tls and view.certificates.is_automatic(route.host) for route in spec.routes)

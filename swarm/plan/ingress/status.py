@@ -1,0 +1,277 @@
+"""Decides the state of each route and words its problems. Pure.
+
+The waiting commands, `svc why`, `route ls` and `doctor` all display the results of `RouteAssessor`, so they cannot
+disagree. A route is examined in the order in which a request travels: the ingress nodes, the certificate, the other
+routes of its host, and the tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+from typing import TypeAlias
+
+from attrs import frozen
+
+from swarm.model.ids import NEVER, Instant, RevisionNumber
+from swarm.model.objects import Node, Service, Task
+from swarm.model.specs import Replicated, Route, ServiceSpec
+from swarm.model.states import NodeState
+from swarm.model.store.node_names import format_node_name, format_task_name
+from swarm.model.store.route_checks import get_ingress_settings
+from swarm.model.store.route_table import RouteUse
+from swarm.model.store.view import StoreView
+from swarm.plan.formatting import format_list, pluralize
+from swarm.plan.ingress.certificate_health import assess_certificate
+from swarm.plan.ingress.node_health import IngressHealth, assess_ingress_nodes
+from swarm.plan.ingress.proxy_state import Site
+from swarm.plan.ingress.reports import CertificateState, ProblemKind, RouteProblem, RouteState, RouteStatus, Severity
+from swarm.plan.ingress.sites import build_site, choose_serving_routes
+from swarm.plan.slices import Slices
+
+LISTEN_GRACE_S = 10.0
+"""Seconds that a new task has to open its port. The routing mesh keeps connections away from it for as long."""
+TASK_START_GRACE_S = 60.0
+"""Seconds for which a service's first tasks may be starting before its routes count as unavailable."""
+NODE_PROBLEMS_MAX = 5
+"""The maximum number of nodes that a route names for one kind of problem. `swarm doctor` names all of them."""
+ROUTES_PER_SLICE = 50
+"""The number of routes examined before yielding to the event loop. Examining this many takes a few milliseconds."""
+_SEVERITY_ORDER: dict[str, int] = {severity: index for index, severity in enumerate(Severity)}
+
+ListPendingNodes: TypeAlias = Callable[[StoreView, str], Sequence[Node]]
+"""A function that returns the reachable ingress nodes that have not confirmed the current state of a host."""
+
+
+@frozen
+class _HostFacts:
+    """The facts that all routes of one host share."""
+
+    site: Site
+    serving: dict[str, tuple[RouteUse, RouteUse | None]]
+    """The primary route and the canary of each path."""
+    certificate: CertificateState
+    expires_at: Instant
+    has_custom_certificate: bool
+    problems: list[RouteProblem]
+
+
+class RouteAssessor:
+    """Assesses routes at one instant. It caches what routes share, so each report needs a new instance."""
+
+    def __init__(self, view: StoreView, now: Instant, list_pending_nodes: ListPendingNodes) -> None:
+        self._view = view
+        self._now = now
+        self._list_pending_nodes = list_pending_nodes
+        self._hosts: dict[str, _HostFacts] = {}
+
+    @cached_property
+    def health(self) -> IngressHealth:
+        """The state of the ingress nodes. It is computed on first use, so services without routes cost nothing."""
+        return assess_ingress_nodes(self._view)
+
+    @cached_property
+    def _node_problems(self) -> list[RouteProblem]:
+        return _limit_node_problems(self.health.problems)
+
+    def assess_services(self, services: Iterable[Service]) -> Slices[list[RouteStatus]]:
+        """Return the routes of the services, sorted by host and path. Routes that are removed meanwhile may be omitted."""
+        statuses: list[RouteStatus] = []
+        for service in tuple(services):
+            task_problems: dict[int, list[RouteProblem]] = {0: []}  # by hidden port; a redirect needs no task
+            for route in service.spec.routes:
+                if route.hidden_port not in task_problems:
+                    task_problems[route.hidden_port] = list(self._check_tasks(service, route))
+                facts = self._get_host_facts(route.host)
+                if facts is not None and route.path in facts.serving:
+                    statuses.append(self._assess_route(service, route, facts, task_problems[route.hidden_port]))
+                    if len(statuses) % ROUTES_PER_SLICE == 0:
+                        yield
+        return sorted(statuses, key=lambda status: (status.host, status.path, status.share, status.service))
+
+    def find_pending_removals(self, services: Iterable[Service]) -> list[RouteProblem]:
+        """Return a problem for each host that the services' latest revisions dropped, and that some node still serves."""
+        problems: list[RouteProblem] = []
+        for service in services:
+            previous = get_previous_spec(self._view, service)
+            kept = {route.host for route in service.spec.routes}
+            for host in sorted({route.host for route in (previous.routes if previous else ())} - kept):
+                problems += self._check_confirmations(host)
+        return problems
+
+    def _assess_route(
+        self, service: Service, route: Route, facts: _HostFacts, task_problems: list[RouteProblem]
+    ) -> RouteStatus:
+        role_problems = _check_role(service, route, *facts.serving[route.path])
+        problems = sort_problems([*self._node_problems, *facts.problems, *role_problems, *task_problems])
+        return RouteStatus(
+            route.host,
+            route.path,
+            service.spec.name,
+            self._format_url(route, has_tls=facts.site.has_tls),
+            _choose_state(problems),
+            facts.certificate,
+            facts.expires_at,
+            facts.has_custom_certificate,
+            route.port,
+            route.redirect,
+            route.share,
+            tuple(problems),
+        )
+
+    def _format_url(self, route: Route, *, has_tls: bool) -> str:
+        settings = get_ingress_settings(self._view)
+        scheme, port, default = ("https", settings.https_port, 443) if has_tls else ("http", settings.http_port, 80)
+        return f"{scheme}://{route.host}{'' if port == default else f':{port}'}{route.path}"
+
+    # --- hosts -----------------------------------------------------------------------------------------------------
+    def _get_host_facts(self, host: str) -> _HostFacts | None:
+        if host not in self._hosts and (site := build_site(self._view, host)) is not None:
+            self._hosts[host] = self._examine_host(site)
+        return self._hosts.get(host)
+
+    def _examine_host(self, site: Site) -> _HostFacts:
+        view, host = self._view, site.host
+        state, problems = assess_certificate(view, host, self._now) if site.has_tls else (CertificateState.OFF, [])
+        certificate = view.certificates.find_covering(host) if site.has_tls else None
+        if certificate is not None:
+            problems += self.health.refusals.get(certificate.host, [])[:NODE_PROBLEMS_MAX]
+        if site.logins == ():
+            text = (
+                f"{host} admits no client: its `auth` key names no valid login, or the `auth` and `allow` keys of "
+                "its routes have nothing in common"
+            )
+            problems.append(RouteProblem(ProblemKind.CONFLICT, Severity.WARNING, text))
+        problems += self._check_confirmations(host)
+        serving = {pair[0].route.path: pair for pair in choose_serving_routes(view.routes.list_uses(host))}
+        if certificate is None:
+            return _HostFacts(site, serving, state, NEVER, False, problems)
+        return _HostFacts(site, serving, state, certificate.not_after, certificate.is_custom, problems)
+
+    def _check_confirmations(self, host: str) -> Iterator[RouteProblem]:
+        if names := [format_node_name(self._view, node.id) for node in self._list_pending_nodes(self._view, host)]:
+            text = f"{format_list(names)} {'has' if len(names) == 1 else 'have'} not applied the latest change to {host} yet"
+            yield RouteProblem(ProblemKind.NODE_PENDING, Severity.PENDING, text)
+
+    # --- tasks -----------------------------------------------------------------------------------------------------
+    def _check_tasks(self, service: Service, route: Route) -> Iterator[RouteProblem]:
+        """Yield the problems of the tasks behind the route's hidden port."""
+        serving = 0
+        closed: list[tuple[Task, int]] = []
+        for task, node, port in self._iter_serving_tasks(service, route):
+            serving += 1
+            if (task.id, port) in node.description.closed_ports:
+                closed.append((task, port))
+        if not serving:
+            yield self._explain_missing_tasks(service)
+        elif closed:
+            overdue = [it for it in closed if self._now - get_start_time(it[0]) >= LISTEN_GRACE_S]
+            (task, port), *others = overdue or closed
+            name = format_task_name(self._view, task)
+            subject = f"{name} and {pluralize(len(others), 'other task')} accept" if others else f"{name} accepts"
+            text = f"{subject} no connections at port {port}"
+            if not overdue:
+                yield RouteProblem(ProblemKind.PORT_CLOSED, Severity.PENDING, f"{text} yet")
+                return
+            text += ": check the route's port, and that the program listens on 0.0.0.0"
+            yield RouteProblem(
+                ProblemKind.PORT_CLOSED, Severity.OUTAGE if len(closed) == serving else Severity.WARNING, text
+            )
+
+    def _iter_serving_tasks(self, service: Service, route: Route) -> Iterator[tuple[Task, Node, int]]:
+        """Yield each running task behind the route's hidden port, with its node and the port that it should listen on.
+
+        A task serves the hidden ports of its own revision, so an older task may have another port or none.
+        """
+        ports: dict[RevisionNumber, int] = {}
+        for task in self._view.tasks_of_service(service.id):
+            node = self._view.node(task.node_id) if task.is_up else None
+            if node is None or node.status.state is NodeState.DOWN:
+                continue
+            if task.revision not in ports:
+                routes = (self._view.spec_of(task) or service.spec).routes
+                ports[task.revision] = next((it.port for it in routes if it.hidden_port == route.hidden_port), 0)
+            if ports[task.revision]:
+                yield task, node, ports[task.revision]
+
+    def _explain_missing_tasks(self, service: Service) -> RouteProblem:
+        name = service.spec.name
+        if service.spec.mode == Replicated(0):
+            return RouteProblem(
+                ProblemKind.STOPPED, Severity.NOTE, f"{name} is scaled to 0, so its requests get status 503"
+            )
+        is_new = self._now - get_revision_time(self._view, service) < TASK_START_GRACE_S
+        tasks = self._view.tasks_of_service(service.id)
+        if is_new and not any(task.is_live and (task.restarts or task.status.error) for task in tasks):
+            return RouteProblem(ProblemKind.NO_TASK, Severity.PENDING, f"{name} has no running task for its route yet")
+        text = f"{name} has no running task for its route: requests wait ten seconds, then get status 503"
+        return RouteProblem(ProblemKind.NO_TASK, Severity.OUTAGE, text)
+
+
+def list_routed_services(view: StoreView) -> list[Service]:
+    """Return the services whose current spec has routes."""
+    return [service for id in view.routes.list_services() if (service := view.service(id)) is not None]
+
+
+def get_previous_spec(view: StoreView, service: Service) -> ServiceSpec | None:
+    """Return the spec that the service had before its latest change, or None if there is none."""
+    revision = None if service.previous is None else view.revision(service.id, service.previous)
+    return None if revision is None else revision.spec
+
+
+def get_revision_time(view: StoreView, service: Service) -> Instant:
+    """Return the time at which the service's spec last changed."""
+    revision = view.revision(service.id, service.revision)
+    return service.updated_at if revision is None else revision.created_at
+
+
+def get_start_time(task: Task) -> Instant:
+    """Return the time at which a running task started, by a leader's clock."""
+    return task.status.running_at or task.status.applied_at
+
+
+def sort_problems(problems: Iterable[RouteProblem]) -> list[RouteProblem]:
+    """Return the distinct problems, most severe first."""
+    return sorted(dict.fromkeys(problems), key=lambda problem: _SEVERITY_ORDER[problem.severity])
+
+
+def _check_role(service: Service, route: Route, primary: RouteUse, canary: RouteUse | None) -> Iterator[RouteProblem]:
+    """Yield a problem if the route does not get the requests that it asks for. `primary` and `canary` get them."""
+    name, address = service.spec.name, route.address
+    if primary.service_id == service.id and bool(primary.route.share) == bool(route.share):
+        if route.share:
+            text = (
+                f"{name} gets all requests for {address} instead of {route.share}%, because no other service routes it"
+            )
+            yield RouteProblem(ProblemKind.CANARY, Severity.WARNING, text)
+    elif not route.share or canary is None or canary.service_id != service.id:
+        winner = canary if route.share and canary is not None else primary
+        text = f"{name} gets no requests for {address} while service {winner.service_name} routes it: remove one of the routes"
+        if route.share and canary is None and not primary.route.share:
+            text = f"{name} gets no requests for {address}: service {primary.service_name} redirects it or uses another protocol"
+        yield RouteProblem(ProblemKind.CONFLICT, Severity.WARNING, text)
+
+
+def _limit_node_problems(problems: Iterable[RouteProblem]) -> list[RouteProblem]:
+    """Keep `NODE_PROBLEMS_MAX` problems of each kind, and replace the others with their number."""
+    by_kind: dict[str, list[RouteProblem]] = {}
+    for problem in problems:
+        by_kind.setdefault(problem.kind, []).append(problem)
+    limited = []
+    for kind, of_kind in by_kind.items():
+        limited += of_kind[:NODE_PROBLEMS_MAX]
+        if rest := of_kind[NODE_PROBLEMS_MAX:]:
+            text = f"`swarm doctor` lists {pluralize(len(rest), 'more node')} with this kind of problem"
+            limited.append(RouteProblem(kind, rest[0].severity, text, rest[0].node))
+    return limited
+
+
+def _choose_state(problems: Sequence[RouteProblem]) -> RouteState:
+    severities, kinds = {problem.severity for problem in problems}, {problem.kind for problem in problems}
+    if Severity.OUTAGE in severities:
+        return RouteState.UNAVAILABLE
+    if ProblemKind.STOPPED in kinds:
+        return RouteState.STOPPED
+    if Severity.WARNING in severities:
+        return RouteState.DEGRADED
+    return RouteState.PENDING if Severity.PENDING in severities or ProblemKind.NO_DNS in kinds else RouteState.ACTIVE
