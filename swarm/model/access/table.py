@@ -103,6 +103,11 @@ def _check_port(port: Port, number: int, context: AccessContext) -> Iterator[Req
         yield Requirement("--publish (ports)", text, Privilege.PORTS, detail=(port.mode, port.address))
 
 
+def _check_route_auth(route: Route, name: str, context: AccessContext) -> Iterator[Requirement]:
+    """Require ownership of a route's `auth` secret. An admin's grant of another stack's secret covers only one host."""
+    yield evolve(require_ownership("--route (x-routes)", "secret", name), detail=route.host)
+
+
 def _check_logging(task: TaskSpec, driver: LogDriver, context: AccessContext) -> Iterator[Requirement]:
     if not values.is_local_logging(driver.name, driver.options):
         text = f"log driver {quote_input(driver.name)} with its options"
@@ -277,7 +282,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     },
     # The leader checks who owns a host for every author, and it overwrites the hidden port.
     Route: {
-        "auth": require_own_names("--route (x-routes)", "secret"),
+        "auth": FieldRule(FieldRuleKind.OWN_NAMES, _check_route_auth),
         **allow_fields("host port path protocol share auth_number allow redirect has_tls hidden_port"),
     },
     LogDriver: allow_fields("name options"),  # checked together, as `TaskSpec.log_driver`
