@@ -129,8 +129,10 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
 def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
     releases.show_plan(context, result)
     changed = {(step.kind, step.name) for step in result.steps}
+    # The `auth` secret of a route is read line by line, so a final newline is harmless.
+    logins = {route.auth for spec in declaration.services for route in spec.routes}
     for file in declaration.files:
-        if (file.kind.value, file.name) in changed:
+        if (file.kind.value, file.name) in changed and file.name not in logins:
             warn_about_trailing_newline(file.kind, file.name, file.data)
 
 
