@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.model.ingress.syntax import format_route, parse_route
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import IngressSettings, Route
+from swarm.model.specs import IngressSettings, ProcessSpec, Replicated, Route, TaskSpec
 from swarm.model.states import FileKind
 from swarm.model.users import UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -64,16 +64,18 @@ def test_docker_client_reads_and_writes_routes_as_a_label() -> None:
 def test_older_client_cannot_drop_routes() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        bare = service("web", "web:1")
+        bare = evolve(service("web", ""), task=TaskSpec(ProcessSpec(("sleep", "9"))))
         created = (await world.ask("m1", CreateService(evolve(bare, routes=(parse_route(ROUTE),))))).service
-        updated = (await world.ask("m1", UpdateService(created.id, created.version, service("web", "web:2")))).service
-        assert updated.spec.routes == created.spec.routes and updated.spec.task != created.spec.task
+        scaled = evolve(bare, mode=Replicated(2))
+        updated = (await world.ask("m1", UpdateService(created.id, created.version, scaled))).service
+        assert (updated.spec.routes, updated.spec.mode) == (created.spec.routes, scaled.mode)
 
         with pytest.raises(SwarmError, match="shop_web has routes") as refused:
             await world.ask("m1", DeployStack(declare(bare)), to="stacks")
         assert refused.value.code is ErrorCode.PRECONDITION
 
-        await world.ask("m1", DeployStack(declare(bare), supports_routes=True), to="stacks")
+        result = await world.ask("m1", DeployStack(declare(bare), supports_routes=True), to="stacks")
+        assert result.problems == ()
         await trio.sleep(5)
         assert await list_routes(world) == []
 

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from swarm.model.ingress.syntax import format_route, parse_route
+from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.labels import ROUTES_LABEL
-from swarm.model.rules.route_rules import ROUTES_PER_SERVICE_MAX
 from swarm.model.specs import Labels, Route, ServiceSpec
 
 LABEL_LENGTH_MAX = 512 << 10

@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from swarm.model.ingress.names import normalize_address_range, normalize_host, normalize_route_path
-from swarm.model.rules.route_rules import SHARE_MAX, SHARE_MIN, find_route_problem
+from swarm.model.ingress.validation import SHARE_MAX, SHARE_MIN, find_route_problem
 from swarm.model.specs import Route, RouteProtocol
 from swarm.model.text.quote import quote_input
 

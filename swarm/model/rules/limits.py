@@ -17,8 +17,8 @@ from typing import Any
 import attrs
 from attrs import frozen
 
+from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
-from swarm.model.rules.route_rules import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.text.quote import quote_input

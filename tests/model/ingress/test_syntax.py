@@ -14,7 +14,7 @@ from swarm.model.canonical_form import canonicalize_spec, keep_stored_notation
 from swarm.model.ids import FileNumber
 from swarm.model.ingress.label import add_routes_label, apply_routes_label, split_routes_label
 from swarm.model.ingress.syntax import format_route, parse_route
-from swarm.model.rules.route_rules import RANGES_PER_ROUTE_MAX, ROUTES_PER_SERVICE_MAX, find_route_problem
+from swarm.model.ingress.validation import RANGES_PER_ROUTE_MAX, ROUTES_PER_SERVICE_MAX, find_route_problem
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.rules.validate import find_settings_problems, find_spec_problems
 from swarm.model.specs import (
@@ -103,7 +103,6 @@ def test_route_is_normalized_and_survives_formatting(text: str, route: Route) ->
         ("a.example:80,protocol=grpc", "h2c for gRPC"),
         ("a.example:80,tls=maybe", "use on or off"),
         ("a.example:80,auth=", "auth is empty"),
-        ("a.example:80,auth=a/b", "is not allowed"),
         ("a.example:80,allow=", "allow is empty"),
         ("a.example:80,allow=192.0.2.7/24", "did you mean 192.0.2.0/24"),
         ("a.example:80,allow=fe80::1%eth0", "is not an IP address"),
@@ -130,6 +129,7 @@ def test_invalid_route_is_refused_with_the_reason(text: str, message: str) -> No
             make_spec("c.example,redirect=a.example", "a.example,redirect=b.example", "b.example,redirect=a.example"),
             "lead back",
         ),
+        (make_spec("a.example:80,auth=a/b"), "secret name 'a/b' is not allowed"),
         (evolve(make_spec("a.example:80"), mode=ReplicatedJob()), "jobs cannot have routes"),
         (evolve(BARE, labels={"swarm.routes": "a.example:80"}), "does not support routes"),
         (evolve(BARE, routes=(Route("A.example", 80),)), "lowercase"),
