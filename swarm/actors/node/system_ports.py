@@ -25,6 +25,7 @@ from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy, SystemEntropy
+from swarm.ports.ingress.location import find_proxy_directory
 from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.arp import probe_gateways
 from swarm.ports.network.dns_net import SystemDnsNet
@@ -227,14 +228,14 @@ class SystemPorts:
         return plane
 
     def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
-        """Return False, since no daemon starts a proxy yet."""
-        return False
+        """Return True if the proxy's directory exists."""
+        return find_proxy_directory(state.root, os.environ.get("XDG_RUNTIME_DIR", "")) is not None
 
     def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
-        """Return a proxy that never starts."""
-        from swarm.testing.doubles.proxy import MemoryProxy
+        """Return the interface to HAProxy."""
+        from swarm.ports.ingress.haproxy import HAProxy  # only nodes with routes need it
 
-        return MemoryProxy(start_error="this version of swarm cannot run HAProxy")
+        return HAProxy(state.root, os.environ.get("XDG_RUNTIME_DIR", ""))
 
     def make_name_server(self) -> NameServer:
         """Create a DNS server that listens on the networks' gateway addresses."""
