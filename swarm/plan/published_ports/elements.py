@@ -44,6 +44,7 @@ class NftMap(StrEnum):
     CIRCLES = "circles"
     RELAYS = "relays"
     SOURCES = "sources"
+    DRAINING = "draining"
     VIPS = "vips"
     MEMBERS = "members"
     SELVES = "selves"

@@ -25,6 +25,7 @@ from swarm.model.addresses.published_ports import (
 from swarm.model.addresses.subnets import STACK_BRIDGE_PREFIX
 from swarm.model.ids import NodeNumber
 from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.closed_flows import SET_FLOW_TIMEOUT_RULE, build_closed_flow_rules
 from swarm.plan.published_ports.elements import (
     DNAT_CHAIN,
     PICK_CHAIN_PREFIX,
@@ -94,14 +95,24 @@ def build_peer_elements(local_number: NodeNumber, hosts: Mapping[NodeNumber, str
     return content
 
 
-def build_mesh_rules() -> str:
-    """Return the nft commands that create or replace the routing mesh table, with empty maps."""
+def build_mesh_rules(*, protects_flows: bool = True) -> str:
+    """Return the nft commands that create or replace the routing mesh table, with empty maps.
+
+    `protects_flows` includes the rules of `closed_flows.py`, which some kernels reject.
+    """
     chains = "".join(
         f"{line}\n"
         for count in range(1, PREBUILT_CHAIN_TASKS_MAX + 1)
         for line in build_chain_commands(f"{PICK_CHAIN_PREFIX}-{count}")
     )
-    table = build_table_commands(NftFamily.IPV4, MESH_TABLE_NAME, _MESH_MAP_DECLARATIONS, _MESH_CHAIN_DEFINITIONS)
+    protection = build_closed_flow_rules(NftFamily.IPV4, lambda port: f"{port} . ct reply ip saddr @{NftMap.DRAINING}")
+    definitions = f"""\
+{protection if protects_flows else ""}{_MESH_CHAIN_DEFINITIONS}  chain {DNAT_CHAIN} {{
+{SET_FLOW_TIMEOUT_RULE if protects_flows else ""}{_DNAT_RULES}\
+    drop comment "the maps have just changed; the client's next packet reaches a task"
+  }}
+"""
+    table = build_table_commands(NftFamily.IPV4, MESH_TABLE_NAME, _MESH_MAP_DECLARATIONS, definitions)
     return f"{build_mesh_teardown()}{table}{chains}"
 
 
@@ -125,6 +136,7 @@ _MESH_MAP_DECLARATIONS = (
     f"set {NftMap.CIRCLES} {{ type ipv4_addr . ipv4_addr; }}",
     f"set {NftMap.RELAYS} {{ type ipv4_addr; }}",
     f"map {NftMap.SOURCES} {{ type ipv4_addr : ipv4_addr; }}",
+    f"set {NftMap.DRAINING} {{ type inet_service . ipv4_addr; }}",
 )
 _DNAT_DESTINATION = (
     f"meta l4proto . th dport . meta mark map @{NftMap.ADDRESSES} : meta l4proto . th dport . meta mark map "
@@ -199,9 +211,6 @@ comment "it may go back to the sender, which drops packets from its own addresse
     oifname != "lo" ip saddr 127.0.0.0/8 masquerade
     meta mark & {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x} meta iifkind "bridge" masquerade \
 comment "a container, known to its node alone"
-  }}
-  chain {DNAT_CHAIN} {{
-{_DNAT_RULES}    drop comment "the maps have just changed; the client's next packet reaches a task"
   }}
   chain fit {{
     type filter hook postrouting priority srcnat + 10;
