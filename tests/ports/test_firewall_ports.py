@@ -12,6 +12,8 @@ import pytest
 import trio
 
 from swarm.plan.published_ports.stale_flows import FlowTarget
+from swarm.ports.network import netlink
+from swarm.ports.network.netlink import NetlinkMessage
 from swarm.ports.published_ports.flow_guard import GUARD_TABLE, FlowGuard
 from swarm.ports.published_ports.flows import delete_conntrack_flows
 from swarm.ports.published_ports.reservations import HostPortReservations
@@ -91,12 +93,39 @@ def test_unanswered_tcp_connection_is_rerouted_to_another_task(space: Space) -> 
         client.setblocking(False)
         assert client.connect_ex((TRANSLATED, 80)) == errno.EINPROGRESS
         space.run("nft", "flush chain ip lead out; add rule ip lead out tcp dport 80 dnat to 127.0.0.1:8001")
-        assert delete_conntrack_flows({FlowTarget("127.0.0.1", is_unanswered=True)}) == 1
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1", is_unanswered=True, tcp_port=8001)}) == 0
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1", is_unanswered=True, tcp_port=8000)}) == 1
         next_one.settimeout(60)
         next_one.accept()[0].close()
         earlier.sendall(b"still here")
         accepted.settimeout(60)
         assert accepted.recv(99) == b"still here"
+
+
+def test_connection_that_is_answered_after_the_listing_keeps_its_flow(
+    space: Space, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    space.run("nft", "-f", "-", stdin=LEAD)
+    slow = "add table ip slow; add chain ip slow in { type filter hook input priority 0; }"
+    space.run("nft", f"{slow}; add rule ip slow in tcp dport 8000 drop")
+    with space.entered(), socket.create_server(("127.0.0.1", 8000)) as server, socket.socket() as client:
+        server.settimeout(60)
+        client.setblocking(False)
+        assert client.connect_ex((TRANSLATED, 80)) == errno.EINPROGRESS
+        send_request = netlink.send_request
+
+        def answer_after_listing(
+            link: socket.socket, family: int, request: NetlinkMessage, flags: int
+        ) -> list[NetlinkMessage]:
+            replies = list(send_request(link, family, request, flags))
+            if flags == netlink.DUMP:
+                assert len(replies) == 1
+                space.run("nft", "delete table ip slow")
+                server.accept()[0].close()
+            return replies
+
+        monkeypatch.setattr(netlink, "send_request", answer_after_listing)
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1", is_unanswered=True)}) == 0
 
 
 def test_connection_survives_ruleset_flush(space: Space) -> None:

@@ -31,6 +31,10 @@ class FlowTarget:
     """
     is_unanswered: bool = False
     """True to match only TCP connections that have not received a reply yet."""
+    tcp_port: int = 0
+    """The port of those connections, or 0 for all ports. Another node's address also serves the other services, whose
+    newest connections have no reply yet either.
+    """
 
 
 def find_stale_flow_targets(
@@ -56,7 +60,7 @@ def find_stale_flow_targets(
     removed = _list_destinations(old_content, PortProtocol.UDP) - _list_destinations(new_content, PortProtocol.UDP)
     targets = {FlowTarget(address, int(port)) for address, port in removed}
     closed = _list_destinations(old_content, PortProtocol.TCP) - _list_destinations(new_content, PortProtocol.TCP)
-    targets |= {FlowTarget(address, is_unanswered=True) for address, _ in closed}
+    targets |= {FlowTarget(address, is_unanswered=True, tcp_port=int(port)) for address, port in closed}
     local_address = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
     listening, still_listening = (
         {port for address, port in _list_destinations(content, PortProtocol.UDP) if address == local_address}

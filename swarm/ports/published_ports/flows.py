@@ -25,7 +25,7 @@ and list all flows.
 _ANY_UDP_PORT = b"any"
 """The placeholder for the port in a key that matches all UDP flows to an address."""
 _UNREPLIED_TCP = b"new"
-"""The placeholder for the port in a key that matches all unreplied TCP connections to an address."""
+"""The prefix of the port in a key that matches unreplied TCP connections. Without a port, it matches all of them."""
 
 
 def delete_conntrack_flows(targets: AbstractSet[FlowTarget]) -> int:
@@ -45,27 +45,32 @@ def delete_conntrack_flows(targets: AbstractSet[FlowTarget]) -> int:
 
 
 def _delete_matching_flows(family: int, keys: AbstractSet[tuple[bytes, bytes]]) -> int:
-    dump_filter = _UNREPLIED_FILTER if all(port == _UNREPLIED_TCP for _, port in keys) else b""
+    dump_filter = _UNREPLIED_FILTER if all(port.startswith(_UNREPLIED_TCP) for _, port in keys) else b""
     with netlink.open_socket() as link:
         # Finish the dump before deleting, since both use the same socket.
-        original_tuples = []
-        for message in netlink.send_request(link, family, NetlinkMessage(_GET, dump_filter), netlink.DUMP):
-            flow = parse_attributes(message.body)
-            is_answered = bool(int.from_bytes(flow[_STATUS], "big") & _SEEN_REPLY_FLAG)
-            if not _build_flow_keys(family, flow[_REPLY], is_answered=is_answered).isdisjoint(keys):
-                original_tuples.append(flow[_ORIGINAL])
+        listing = netlink.send_request(link, family, NetlinkMessage(_GET, dump_filter), netlink.DUMP)
+        original_tuples = [
+            parse_attributes(flow.body)[_ORIGINAL] for flow in listing if _matches_flow(family, flow, keys)
+        ]
         deleted = 0
         for original in original_tuples:
+            body = pack_nested(_ORIGINAL, original)
             try:
-                list(
-                    netlink.send_request(
-                        link, family, NetlinkMessage(_DELETE, pack_nested(_ORIGINAL, original)), netlink.ACK
-                    )
-                )
+                # Since the dump, the flow may have received its reply, or a new flow may have taken its tuple.
+                (flow,) = netlink.send_request(link, family, NetlinkMessage(_GET, body), netlink.ACK)
+                if not _matches_flow(family, flow, keys):
+                    continue
+                list(netlink.send_request(link, family, NetlinkMessage(_DELETE, body), netlink.ACK))
             except FileNotFoundError:  # the flow has expired in the meantime
                 continue
             deleted += 1
     return deleted
+
+
+def _matches_flow(family: int, message: NetlinkMessage, keys: AbstractSet[tuple[bytes, bytes]]) -> bool:
+    flow = parse_attributes(message.body)
+    is_answered = bool(int.from_bytes(flow[_STATUS], "big") & _SEEN_REPLY_FLAG)
+    return not _build_flow_keys(family, flow[_REPLY], is_answered=is_answered).isdisjoint(keys)
 
 
 def _build_flow_keys(family: int, reply: bytes, *, is_answered: bool) -> set[tuple[bytes, bytes]]:
@@ -79,13 +84,14 @@ def _build_flow_keys(family: int, reply: bytes, *, is_answered: bool) -> set[tup
     if protocol[_PROTOCOL_NUMBER][0] == socket.IPPROTO_UDP:
         keys.update({(address, protocol[_SOURCE_PORT][:2]), (address, _ANY_UDP_PORT)})
     elif protocol[_PROTOCOL_NUMBER][0] == socket.IPPROTO_TCP and not is_answered:
-        keys.add((address, _UNREPLIED_TCP))
+        keys.update({(address, _UNREPLIED_TCP), (address, _UNREPLIED_TCP + protocol[_SOURCE_PORT][:2])})
     return keys
 
 
 def _build_target_key(family: int, target: FlowTarget) -> tuple[bytes, bytes]:
     if target.is_unanswered:
-        return socket.inet_pton(family, target.address), _UNREPLIED_TCP
+        tcp_port = target.tcp_port.to_bytes(2, "big") if target.tcp_port else b""
+        return socket.inet_pton(family, target.address), _UNREPLIED_TCP + tcp_port
     if target.udp_port == ANY_UDP_PORT:
         return socket.inet_pton(family, target.address), _ANY_UDP_PORT
     port = target.udp_port.to_bytes(2, "big") if target.udp_port else b""

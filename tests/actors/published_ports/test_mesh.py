@@ -286,7 +286,10 @@ async def test_flows_to_a_removed_node_are_flushed(autojump_clock: Any) -> None:
         await trio.sleep(1)
         await node.tell(gone=("b", "n2"))
         await trio.sleep(1)
-        assert node.plane.forgotten == {FlowTarget("10.127.2.1"), FlowTarget("10.127.2.1", is_unanswered=True)}
+        assert node.plane.forgotten == {
+            FlowTarget("10.127.2.1"),
+            FlowTarget("10.127.2.1", is_unanswered=True, tcp_port=8080),
+        }
 
 
 async def test_restarted_mesh_actor_resumes_from_the_received_state(autojump_clock: Any) -> None:

@@ -24,7 +24,7 @@ def task(id: str, node: NodeNumber, address: str = "") -> Backend:
 
 def test_removed_task_flushes_udp_flows_but_keeps_established_tcp() -> None:
     own, far = task("a", ME, "172.17.0.2"), task("b", OTHER)
-    unanswered = FlowTarget("172.17.0.2", is_unanswered=True)
+    unanswered = FlowTarget("172.17.0.2", is_unanswered=True, tcp_port=53)
     for protocol, targets in ((PortProtocol.UDP, {FlowTarget("172.17.0.2", 53)}), (PortProtocol.TCP, {unanswered})):
         assert find_stale_flow_targets(ME, content(protocol, own, far), content(protocol, far), frozenset()) == targets
 
