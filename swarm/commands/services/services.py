@@ -33,7 +33,8 @@ from swarm.commands.services.tasks import attach_usage, print_tasks
 from swarm.commands.tables import format_mode, format_replicas, format_status, format_workload
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
-from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.rules.spec_changes import describe_route_changes
+from swarm.model.specs import Replicated, ReplicatedJob, Route, ServiceSpec
 from swarm.model.states import Availability, NodeState, UpdateState
 from swarm.model.store.node_names import build_node_names, format_revision_author
 from swarm.plan.ingress.reports import RouteStatus
@@ -81,6 +82,8 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
         if spec.schedule
         else "no task would start"
     )
+    if plan_only:
+        _print_route_changes(context, (), spec.routes)
     _report_and_wait(context, written, plan_only, wait, f"{spec.name} would be created; {when}")
 
 
@@ -100,10 +103,13 @@ def update(
     silent: set[str] = set()
     had_routes = False
 
+    new_routes: list[Route] = []
+
     def change_spec(spec: ServiceSpec) -> ServiceSpec:
         nonlocal had_routes
         had_routes = bool(spec.routes)
         new = build_updated_spec(spec, flags, command)
+        new_routes[:] = new.routes
         if not plan_only:
             confirm_large_scale_up(context, spec, new)
         if flags.get("with_registry_auth"):
@@ -113,6 +119,9 @@ def update(
         return resolve_image(context, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
     written = update_service_spec(context, name_or_id, change_spec, plan_only)
+    if plan_only and _print_route_changes(context, written.service.spec.routes, new_routes):
+        _report_and_wait(context, written, plan_only, wait, "no task would change")
+        return
     job = written.service
     # A scheduled job has always converged, so a forced update waits for the run that it has started instead.
     awaits_run = bool(flags.get("force")) and job.spec.schedule is not None and not (plan_only or wait.detach)
@@ -233,6 +242,14 @@ def _report_and_wait(
         wait_for_service(context, result.service, wait)
     if result.service.spec.routes or had_routes:
         wait_for_routes(context, [result.service], wait, may_be_first=not had_routes)
+
+
+def _print_route_changes(context: Context, old_routes: Sequence[Route], new_routes: Sequence[Route]) -> bool:
+    """Print the route changes of a plan, which may affect no task. Return True if there are any."""
+    changes = describe_route_changes(old_routes, new_routes)
+    if not context.json:
+        output.print_lines(changes)
+    return bool(changes)
 
 
 def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message: str) -> None:
