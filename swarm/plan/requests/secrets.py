@@ -117,7 +117,7 @@ def _revise_consumer(view: StoreView, service: Service, file: ClusterFile, autho
         return reference if same else evolve(reference, number=file.number)
 
     before, after = service.spec, replace_file_versions(service.spec, update_use)
-    is_mounted = any(_refers_to(use, file.kind, file.name) for use in before.task.files)
+    is_mounted = _mounts(before, file.kind, file.name)
     # A halted update gets a new revision even if the spec is unchanged, so that it resumes.
     if after == before and not (is_mounted and _is_updating(service, PAUSED_UPDATE_STATES)):
         return ()
@@ -135,6 +135,12 @@ def build_update_reply(view: StoreView, request: UpdateFileParameters, transacti
     changed = {change.object.id for change in transaction if isinstance(change, Update)}
     users = [] if request.data is None else _find_rolling_consumers(view, request.kind, request.name)
     services = [service for service in users if service.id in changed or _is_updating(service, ACTIVE_UPDATE_STATES)]
+    # New logins do not resume a paused update, so waiting for that service would only report its earlier failure.
+    services = [
+        service
+        for service in services
+        if _mounts(service.spec, request.kind, request.name) or not _is_updating(service, PAUSED_UPDATE_STATES)
+    ]
     return UpdateFileResult(build_file_view(view, request.kind, request.name), is_new, tuple(services))
 
 
@@ -163,7 +169,7 @@ def remove_files(view: StoreView, kind: FileKind, names: Iterable[str]) -> Trans
 def _find_file_removal_blockers(view: StoreView, kind: FileKind, name: str) -> Iterator[tuple[str, str]]:
     """Yield a (reason, hint) pair for each reason why the secret or config cannot be removed."""
     specs = [service.spec for service in _find_consumers(view, kind, name)]
-    mounting = [spec.name for spec in specs if any(_refers_to(use, kind, name) for use in spec.task.files)]
+    mounting = [spec.name for spec in specs if _mounts(spec, kind, name)]
     routing = [spec.name for spec in specs if spec.name not in mounting]
     potential = find_potential_consumers(view, view.files.find_name_consumers(kind, name))
     yield from find_removal_blockers(kind.value, name, mounting, [it for it in potential if it not in routing])
@@ -295,6 +301,11 @@ def _refers_to_same_content(view: StoreView, reference: FileReference, file: Clu
     """Return True if the secret or config version that `reference` names has the same content as `file`."""
     used = view.files.resolve_reference(reference)
     return used is not None and (used.data, used.template, used.driver) == (file.data, file.template, file.driver)
+
+
+def _mounts(spec: ServiceSpec, kind: FileKind, name: str) -> bool:
+    """Return True if the service's tasks receive the secret or config. A route's `auth` secret does not count."""
+    return any(_refers_to(use, kind, name) for use in spec.task.files)
 
 
 def _refers_to(reference: FileReference, kind: FileKind, name: str) -> bool:

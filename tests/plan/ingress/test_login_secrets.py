@@ -10,7 +10,7 @@ from swarm.model.changes import Delete, Kind
 from swarm.model.ids import NodeId
 from swarm.model.states import FileKind, UpdateState
 from swarm.plan.ingress.logins import LOGINS_MAX, hash_login, hash_logins
-from swarm.plan.requests.secrets import remove_files, update_file
+from swarm.plan.requests.secrets import build_update_reply, remove_files, update_file
 from swarm.wire.messages.secrets import UpdateFile
 from tests.plan.ingress.admission_world import ANNA, BOB, ROLLS_BACK, RouteWorld, expect_refusal
 
@@ -50,8 +50,11 @@ def test_automatic_rollback_does_not_restore_a_revoked_login(world: RouteWorld) 
 def test_new_logins_do_not_resume_a_paused_update(world: RouteWorld) -> None:
     world.broken.add("app:2")
     world.converge("shop_web", ROUTE, image="app:2")
+    request = UpdateFile(FileKind.SECRET, "shop_logins", b"ann:one")
     for _ in range(2):
-        world.put_secret("shop_logins", b"ann:one")
+        changes = update_file(world.store, request, NodeId("a"), world.now)
+        world.commit(*changes)
+        assert build_update_reply(world.store, request, changes).services == ()
         assert world.update_state("shop_web") is UpdateState.PAUSED
 
 
