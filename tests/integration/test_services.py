@@ -105,6 +105,8 @@ def test_plan_shows_changes_without_applying_them(swarm: Services) -> None:
         assert shown.count("start") == 1 and "stop" not in shown.replace("stop-first", ""), shown
         assert "stop" in swarm.update("planned", "--replicas", "1", "--plan").stdout
         assert "nothing would change" in swarm.update("planned", "--label-add", "x=y", "--plan").stdout
+        shown = swarm.update("planned", "--route-add", "a.test,redirect=b.test,tls=off", "--plan").stdout
+        assert shown.splitlines() == ["route a.test added", "no task would change"]
         assert swarm.service("planned") == before
         why = swarm.run("svc", "why", "planned")
         assert why.count("running on") == 2
