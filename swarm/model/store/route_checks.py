@@ -75,8 +75,6 @@ def find_proxy_port_conflicts(view: StoreView, settings: IngressSettings) -> Ite
     for number in sorted(set(ports).difference(old_ports)):
         if name := find_port_occupant(view, number):
             yield _describe_occupied_proxy_port(number, name)
-        elif view.routes.get_hidden_port_owner(number) is not None:
-            yield f"port {number} is the hidden port of a route: choose other --ingress-ports"
 
 
 def _describe_occupied_proxy_port(number: int, service_name: str) -> str:

@@ -104,8 +104,6 @@ def _iter_free_numbers(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Ite
     reserved |= {
         split_address(node.manager.address)[1] for node in view.nodes() if node.manager and node.manager.address
     }
-    if view.cluster is not None:
-        reserved |= {view.cluster.settings.ingress.http_port, view.cluster.settings.ingress.https_port}
     for number in chain((number for number in in_turn if number not in released), released):
         key = (PortProtocol.TCP.value, number)
         is_published = view.published.get_ingress_owner(key) or view.published.get_host_port_consumers(key)

@@ -270,7 +270,7 @@ def test_ingress_ports_cannot_move_to_a_port_in_use(world: RouteWorld) -> None:
     world.put("api", ports=(Port(80, 8080),))
     assert not world.is_accepted(late)
     assert "which service api publishes" in expect_refusal(decide_settings, world, http_port=8080)
-    assert "hidden port" in expect_refusal(decide_settings, world, http_port=world.list_numbers("shop_web")[0])
+    assert "61000-65095" in expect_refusal(decide_settings, world, http_port=world.list_numbers("shop_web")[0])
     world.commit(*decide_settings(world, http_port=8000))
     world.put("api", ports=(Port(80, 80),))
     assert "routes need port 80" in expect_refusal(decide_settings, world)
