@@ -83,13 +83,13 @@ class HAProxy:
     async def apply(self, state: ProxyState) -> Mapping[str, str]:
         """Make HAProxy serve `state`. Return the reason for each refused certificate, by host."""
         with _translate_os_errors():
-            config = _render_config(state.settings)
+            config = await threads.run_sync(_render_config, state.settings)
             await self._adopt()
             files = self._files or await self._create_files()
             new_map = await threads.run_sync(render_map, state, self._map)
             bundles, problems = await threads.run_sync(self._render_bundles, state.certificates)
             process = self._process
-            if process is not None and process.is_alive and process.template_digest == TEMPLATE_DIGEST:
+            if process is not None and process.is_serving and process.template_digest == TEMPLATE_DIGEST:
                 # The reload comes last, so that a new port that is in use does not hold up changes to access rules.
                 await self._sync_certificates(files, bundles)
                 await self._sync_map(files, new_map)
@@ -133,7 +133,7 @@ class HAProxy:
                 await threads.run_sync(disk.remove_tree, str(directory))
 
     def _is_running(self) -> bool:
-        return self._process is not None and self._process.is_alive
+        return self._process is not None and self._process.is_serving
 
     def _get_api(self) -> RuntimeApi:
         if self._process is None:
@@ -152,8 +152,7 @@ class HAProxy:
         self._map, self._is_map_synced = ProxyMap(files.read_map()), False
         self._bundles, self._pending_hosts = files.read_bundles(), files.read_pending_hosts()
         found = proxy_process.find_processes(files.directory)
-        # A process that has been told to finish has closed its ports, so it must not be taken for the current one.
-        self._process = found.pop() if found and found[-1].socket.exists() else None
+        self._process = found.pop() if found and found[-1].is_serving else None
         for process in found:
             _retire_process(process)  # the earlier daemon may have died in the middle of a reload
         self._files = files
@@ -290,20 +289,26 @@ def _render_config(settings: ProxySettings) -> str:
 
 
 def _retire_process(process: ProxyProcess) -> None:
-    """Tell a replaced process to close its ports and to exit once its requests are finished."""
-    if process.socket.exists():
+    """Tell a process to close its ports and to exit once its requests are finished."""
+    if process.is_serving:
         processes.signal_process(process.id, signal.SIGUSR1)
         process.socket.unlink()
 
 
 async def _stop_processes(running: set[ProxyProcess]) -> None:
-    for signal_number, timeout_s in ((signal.SIGUSR1, STOP_GRACE_S), (signal.SIGKILL, KILL_TIMEOUT_S)):
+    for process in running:
+        _retire_process(process)
+    await _wait_for_exits(running, STOP_GRACE_S)
+    for process in running:
+        processes.signal_process(process.id, signal.SIGKILL)
+    await _wait_for_exits(running, KILL_TIMEOUT_S)
+
+
+async def _wait_for_exits(running: set[ProxyProcess], timeout_s: float) -> None:
+    with trio.move_on_after(timeout_s):
         for process in running:
-            processes.signal_process(process.id, signal_number)
-        with trio.move_on_after(timeout_s):
-            for process in running:
-                await processes.wait_for_exit(process.id)
-                processes.reap(process.id.pid)
+            await processes.wait_for_exit(process.id)
+            processes.reap(process.id.pid)
 
 
 @contextmanager

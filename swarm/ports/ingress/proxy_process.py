@@ -68,6 +68,11 @@ class ProxyProcess:
         return processes.is_alive(self.id)
 
     @property
+    def is_serving(self) -> bool:
+        """Whether the process accepts connections. The socket of a process that only finishes its requests is removed."""
+        return self.is_alive and self.socket.exists()
+
+    @property
     def is_binary_replaced(self) -> bool:
         """Whether the program's file has been upgraded or removed since the process started."""
         try:

@@ -22,6 +22,7 @@ from swarm.ports.ingress import haproxy, location, proxy_process
 from swarm.ports.ingress.haproxy import HAProxy
 from swarm.ports.ingress.proxy import ProxyError
 from swarm.ports.ingress.runtime_api import RuntimeApi
+from swarm.ports.network.sockets import probe_socket_address
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage.task_files import is_memory_backed
 from swarm.ports.system import processes
@@ -214,6 +215,23 @@ def test_reload_keeps_websockets_and_is_not_an_exit(rig: Rig, monkeypatch: pytes
     assert fetch("b.test").status == 200
     assert rig.process != second
     assert not pid_file.exists()
+
+
+@needs_haproxy
+def test_proxy_starts_again_after_an_interrupted_stop(rig: Rig) -> None:
+    async def interrupt_stop() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(rig.proxy.stop)
+            while process.is_serving or probe_socket_address("tcp://127.0.0.1:80") == "":
+                await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+
+    rig.apply(make_site("a.test"))
+    process = rig.process
+    with open_websocket("a.test"):  # keeps the old process alive
+        trio.run(interrupt_stop)
+        rig.apply(make_site("b.test"))
+        assert fetch("b.test").status == 200
 
 
 @needs_haproxy
