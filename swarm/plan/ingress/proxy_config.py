@@ -34,6 +34,7 @@ TRUSTED_HOPS_MAX = 3
 """The maximum number of trusted proxies in a row whose entries in `X-Forwarded-For` are followed."""
 
 _LOOKUP = f"map_beg({MAP_FILE})"
+_LOG_TIME = "%[date,utime(%Y-%m-%dT%H:%M:%SZ)]"
 
 
 @frozen
@@ -129,7 +130,8 @@ frontend {COUNTER_TABLE}
     log global
     option dontlognull
     option log-separate-errors
-    log-format "%[date,utime(%Y-%m-%dT%H:%M:%SZ)] %[var(txn.client)] %[var(txn.host)] %HM %HPO %ST %B %Ta %ts %rc"
+    error-log-format "{_LOG_TIME} %ci - invalid request or failed TLS handshake: %[fc_err_str]"
+    log-format "{_LOG_TIME} %[var(txn.client)] %[var(txn.host)] %HM %HPO %ST %B %Ta %ts %rc"
     http-request set-log-level notice if {{ str(+log:),{_LOOKUP} -m found }}
     http-request set-var(txn.start) date(0,ms)
 
