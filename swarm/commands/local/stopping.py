@@ -40,7 +40,7 @@ SYSTEMD_MARGIN_S = 60.0
 def stop_node(context: Context, *, processes: bool) -> None:
     """Stop the daemon gracefully and wait until its process has exited.
 
-    With `processes`, also stop its tasks' processes; it is then not an error if no daemon is running.
+    With `processes`, also stop its proxy and its tasks' processes; it is then not an error if no daemon is running.
     """
     try:
         pid = _get_daemon_pid(context)
@@ -50,6 +50,7 @@ def stop_node(context: Context, *, processes: bool) -> None:
         if not processes:
             fail(error)
     if processes:
+        _stop_proxy(Path(context.socket).parent)
         _stop_processes(Path(context.socket).parent)
 
 
@@ -133,6 +134,18 @@ def _is_running(pid: int) -> bool:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (OSError, IndexError):
         return True
+
+
+def _stop_proxy(state_dir: Path) -> None:
+    import trio
+
+    from swarm.ports.ingress.haproxy import HAProxy
+    from swarm.ports.ingress.proxy import ProxyError
+
+    try:
+        trio.run(HAProxy(state_dir, os.environ.get("XDG_RUNTIME_DIR", "")).stop)
+    except ProxyError as error:
+        output.warn([f"the proxy may still be running: {error}"])  # the tasks must be stopped regardless
 
 
 def _stop_processes(state_dir: Path) -> None:

@@ -163,7 +163,7 @@ def stop(
         bool,
         typer.Option(
             "--processes",
-            help="Also stop tasks that run as plain processes, each with its own stop signal and grace period",
+            help="Also stop the proxy and plain-process tasks, each task with its own stop signal and grace period",
         ),
     ] = False,
     socket: Socket = None,

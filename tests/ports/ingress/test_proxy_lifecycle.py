@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -68,6 +69,14 @@ def test_proxy_drops_root_keeps_keys_in_memory_and_leaves_nothing(rig: Rig) -> N
     assert not process.is_alive
     assert rig.directory is None
     assert trio.run(rig.proxy.read_counters) == ()
+
+
+@needs_haproxy
+def test_stop_with_processes_flag_ends_the_proxy(rig: Rig) -> None:
+    rig.apply(make_site("a.test"))
+    process = rig.process
+    subprocess.run([sys.executable, "-m", "swarm", "stop", "--processes", "--state-dir", rig.state_dir], check=True)
+    assert not process.is_alive
 
 
 @needs_haproxy
