@@ -18,11 +18,13 @@ from typing import Any
 import h2.config
 import h2.connection
 import h2.events
+import h2.settings
 import trio
 from attrs import frozen
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from wsproto.utilities import generate_accept_token
 
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarget, ServerCertificate, Site
 from swarm.ports.ingress.haproxy import HAProxy
@@ -120,6 +122,7 @@ class Server:
         self.open_connections: set[int] = set()
         self.on_request: Callable[[str], None] = lambda _path: None
         """Called with the path before each response."""
+        self.streams_max = 100
         self._serve = self._serve_h2c if is_h2c else self._serve_http
         self._listener = socket.create_server(("0.0.0.0", port))
         threading.Thread(target=self._accept, daemon=True).start()
@@ -164,8 +167,6 @@ class Server:
             do_POST = do_GET
 
             def echo(self) -> None:
-                from wsproto.utilities import generate_accept_token
-
                 token = generate_accept_token(self.headers["Sec-WebSocket-Key"].encode())
                 head = b"HTTP/1.1 101 \r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n"
                 connection.sendall(head % token)
@@ -176,7 +177,10 @@ class Server:
 
     def _serve_h2c(self, connection: socket.socket, describe: Callable[..., bytes]) -> None:
         peer = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False, header_encoding="utf-8"))
+        limits = {h2.settings.SettingCodes.MAX_CONCURRENT_STREAMS: self.streams_max}
+        peer.local_settings = h2.settings.Settings(client=False, initial_values=limits)
         peer.initiate_connection()
+        connection.sendall(peer.data_to_send())
         while data := connection.recv(65536):
             for event in peer.receive_data(data):
                 if isinstance(event, h2.events.RequestReceived):

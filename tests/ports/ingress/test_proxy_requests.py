@@ -202,6 +202,7 @@ def test_retried_request_gets_a_new_connection(rig: Rig, protocol: RouteProtocol
     is_h2c = protocol is RouteProtocol.H2C
     stopping = rig.serve(61001, is_h2c=is_h2c)
     rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=protocol),), has_tls=False))
+    stopping.streams_max = 1
     has_arrived, may_answer = threading.Event(), threading.Event()
     stopping.on_request = lambda _path: (has_arrived.set(), may_answer.wait(TIMEOUT_S))
     slot = compute_slot()
@@ -210,14 +211,13 @@ def test_retried_request_gets_a_new_connection(rig: Rig, protocol: RouteProtocol
         first = pool.submit(fetch, "a.test")
         assert has_arrived.wait(TIMEOUT_S)
         stopping.close()
-        second = pool.submit(fetch, "a.test", method="POST")
-        # The first connection returns to the pool of the same time slot shortly before the second request is retried.
+        time.sleep(0.03)  # for the limit on streams to arrive
+        others = [pool.submit(fetch, "a.test", method="POST") for _ in range(2)]
+        # The first connection returns to the pool of the same time slot shortly before the other requests are retried.
         time.sleep(0.9)
         may_answer.set()
         rig.serve(61001, is_h2c=is_h2c)
-        if not is_h2c:
-            assert first.result().seen["connection"] != second.result().seen["connection"]
-        assert first.result().status == second.result().status == 200
+        assert len({reply.result().seen["connection"] for reply in (first, *others)}) == 3
 
 
 def test_request_that_reached_a_task_is_not_repeated(rig: Rig) -> None:
