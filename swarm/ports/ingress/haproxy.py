@@ -25,12 +25,13 @@ from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCounters, ServerCertificate
 from swarm.ports import threads
 from swarm.ports.ingress import proxy_process
-from swarm.ports.ingress.location import PROXY_LOG_NAME, create_proxy_directory, find_proxy_directory
+from swarm.ports.ingress.location import create_proxy_directory, find_proxy_directory
 from swarm.ports.ingress.proxy import ProxyError
 from swarm.ports.ingress.proxy_files import ProxyFiles
 from swarm.ports.ingress.proxy_process import ProxyProcess
 from swarm.ports.ingress.runtime_api import RuntimeApi
 from swarm.ports.storage import disk
+from swarm.ports.storage.paths import PROXY_LOG_NAME
 from swarm.ports.system import processes
 
 log = logging.getLogger("swarm.proxy")

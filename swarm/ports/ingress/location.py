@@ -18,9 +18,6 @@ from swarm.ports.storage.task_files import (
     list_task_file_roots,
 )
 
-PROXY_LOG_NAME = "proxy.log"
-"""The name of the proxy's log in the state directory. The previous part of the log has the suffix `.1`."""
-
 
 def find_proxy_directory(state_dir: Path, runtime_dir: str) -> Path | None:
     """Return the directory of the node's proxy, or None if it has none. `runtime_dir` is XDG_RUNTIME_DIR, or empty."""

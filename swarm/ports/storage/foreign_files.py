@@ -12,6 +12,8 @@ from swarm.ports.storage.paths import (
     LOG_NAME,
     MOUNTS,
     NODE_FILE,
+    OLD_PROXY_LOG_NAME,
+    PROXY_LOG_NAME,
     SOCKET_NAME,
     SOCKETS,
 )
@@ -34,6 +36,8 @@ _NODE_ENTRY_NAMES = frozenset(
         "run.sock",  # unused, but an earlier version may have left it behind
         DOCKER_SOCKET_NAME,
         LOG_NAME,
+        PROXY_LOG_NAME,
+        OLD_PROXY_LOG_NAME,
         LOCK_FILE_NAME,
     }
 )

@@ -38,7 +38,15 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import Files, StateDirError, lock_directory, parse_json
 from swarm.ports.storage.foreign_files import check_no_foreign_files
 from swarm.ports.storage.node_file import NewerFormatError, NodeFile, decode_node, encode_node
-from swarm.ports.storage.paths import LEAVING_FILE, LEFT_RAFT_FILE, NODE_FILE, SOCKET_NAME, format_state_dir_flag
+from swarm.ports.storage.paths import (
+    LEAVING_FILE,
+    LEFT_RAFT_FILE,
+    NODE_FILE,
+    OLD_PROXY_LOG_NAME,
+    PROXY_LOG_NAME,
+    SOCKET_NAME,
+    format_state_dir_flag,
+)
 from swarm.ports.storage.pending_state import (
     BootstrapData,
     PendingJoin,
@@ -59,7 +67,19 @@ SOCKET_PATH_BYTES_MAX = 107
 """The maximum path length of a Unix socket on Linux, in bytes."""
 _DIRS_CREATED_AFTER_NODE_FILE = ("raft", "agent", "tasks")
 """The directories that are only created once `node.json` exists."""
-_ERASE_ORDER = (NODE_FILE, DATA_KEY_FILE, "raft", LEFT_RAFT_FILE, "tasks", "agent", "api", "images", "pki")
+_ERASE_ORDER = (
+    NODE_FILE,
+    DATA_KEY_FILE,
+    "raft",
+    LEFT_RAFT_FILE,
+    "tasks",
+    "agent",
+    "api",
+    "images",
+    "pki",
+    PROXY_LOG_NAME,
+    OLD_PROXY_LOG_NAME,
+)
 """The files and directories to delete when the state directory is erased, in order. The `leaving` marker is removed
 after all of them. `node.json` is deleted first, so that the node is not started at the next boot.
 """

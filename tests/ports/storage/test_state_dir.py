@@ -272,6 +272,16 @@ def test_interrupted_erase_is_completed_on_next_open() -> None:
         assert survivor.content == {}
 
 
+def test_proxy_logs_are_erased_and_do_not_prevent_joining_again(tmp_path: Path) -> None:
+    """The proxy's log writer is a separate process, and may create its file again after the node has left."""
+    for name in ("proxy.log", "proxy.log.1"):
+        (tmp_path / name).write_text("192.0.2.1 GET /")
+    state = open_state_dir(tmp_path)
+    state.erase()
+    state.close()
+    assert not list(tmp_path.glob("proxy*"))
+
+
 def test_erase_raft_keeps_other_files() -> None:
     files = MemoryFiles(content={"raft/log.db": b"x", "raft/data.key": b"k", "raftlike": b"y"})
     StateDir(files).erase_raft()
