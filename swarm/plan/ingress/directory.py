@@ -120,7 +120,7 @@ class IngressDirectory:
             subscription.unsent[host] = None
 
     def _compute_digest(self) -> bytes:
-        return (self._hash_sum % 256**DIGEST_BYTES).to_bytes(DIGEST_BYTES)
+        return (self._hash_sum % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES)
 
     # --- the nodes --------------------------------------------------------------------------------------------------
     def subscribe(self, node_id: NodeId, subscription_id: str, digest: bytes) -> None:
