@@ -69,6 +69,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "drill": LazyCommand("what_if", "Freeze a node briefly to test failover, and measure the impact."),
         "rebalance": LazyCommand("tasks", "Move tasks, one at a time, to where the scheduler would place them now."),
         "task": LazyCommand("tasks", "List and inspect tasks.", group="task"),
+        "cert": LazyCommand("cert", "Manage the TLS certificates of routed hosts.", group="app"),
         "secret": LazyCommand("secret", "Manage secrets.", group="secret"),
         "config": LazyCommand("secret", "Manage configs.", group="config"),
         "route": LazyCommand("route", "List the host names under which services are served.", group="app"),

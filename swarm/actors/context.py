@@ -33,6 +33,7 @@ from swarm.plan.usage import UsageTracker
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.ingress.proxy import Proxy
+from swarm.ports.network.internet import Internet
 from swarm.ports.network.net import Net
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.files import StateDirError
@@ -265,6 +266,10 @@ class NodePorts(Protocol):
 
     async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
         """Send a POST request to a server outside the cluster. Return within a bounded time, and never raise."""
+        ...
+
+    def make_internet(self) -> Internet:
+        """Return the access to certificate authorities and to the public addresses of routed hosts."""
         ...
 
     async def probe_connection(self, address: str) -> str:

@@ -19,9 +19,9 @@ class CertificateProblem(StrEnum):
 
     NONE = ""
     NO_DNS = "no-dns"
-    """The host has no address. This is expected when a service is deployed before its DNS record exists."""
+    """No address of the host is this cluster's. This is expected when a service is deployed before DNS is changed."""
     WRONG_ADDRESS = "wrong-address"
-    """An address of the host belongs to another server."""
+    """One of the addresses of the host belongs to another server."""
     PORT_CLOSED = "port-closed"
     CAA = "caa"
     RATE_LIMIT = "rate-limit"
@@ -86,6 +86,8 @@ class HostCertificate:
     """Whether the last check of the host's addresses failed. If a later one passes, the order is placed early."""
     is_requested: bool = False
     """Whether an admin has asked for an order with `swarm cert renew`, which has not been placed yet."""
+    ca_digest: str = ""
+    """A digest of the CA's settings at the last attempt. When the settings change, the backoff no longer applies."""
     changed_at: Instant = NEVER
     version: Version = Version(0)
 
@@ -108,6 +110,7 @@ class AcmeAccount:
     """The URL of the CA's terms of service, or empty if the CA has none or has not been reached yet."""
     url: str = ""
     """The account's URL, or empty until the key has been registered with the CA."""
+    created_at: Instant = NEVER
     version: Version = Version(0)
 
     @property

@@ -55,6 +55,10 @@ alert test
 audit
 ca rotate --detach
 ca show
+cert ls
+cert renew x --detach
+cert rm x
+cert set x --cert /dev/null --key /dev/null
 cluster inspect
 cluster update --task-history-limit 1
 config create x file

@@ -61,6 +61,7 @@ from swarm.plan.user_logins import is_login_revoked
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     alerts,
+    certificates,
     control,
     cron_runs,
     csi_volumes,
@@ -311,6 +312,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     control.FollowLogs: _VIEWER_RULE,
     names.GetNames: _VIEWER_RULE,
     alerts.ListAlerts: _VIEWER_RULE,
+    certificates.ListCertificates: _VIEWER_RULE,
     events.FollowEvents: _VIEWER_RULE,
     overview.WatchCluster: _VIEWER_RULE,
     what_if.RunWhatIf: _VIEWER_RULE,

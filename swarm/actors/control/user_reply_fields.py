@@ -83,6 +83,7 @@ from swarm.plan.what_if.results import (
     WhatIfResult,
 )
 from swarm.wire.messages.alerts import AlertList
+from swarm.wire.messages.certificates import CertificateView
 from swarm.wire.messages.control import (
     LogItem,
     NodeView,
@@ -585,6 +586,10 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         text=filter_text,
     ),
     AlertList: _build_field_rules("alerts older_managers failing_webhooks"),
+    CertificateView: _build_field_rules(
+        "host is_custom is_used is_ordering issuer not_before not_after renew_at failing_since next_attempt_at",
+        problem=filter_text,
+    ),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
     ReleaseSummary: _build_field_rules("release by omitted_changes"),
     # `output` is shown because every user who may read events may also read the logs of every service.

@@ -14,6 +14,8 @@ from typing import Any
 from attrs import frozen
 
 from swarm.actors.alerts.notifier import AlertNotifier
+from swarm.actors.certificates.api import CertificateApi
+from swarm.actors.certificates.leader import make_certificate_issuer
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.logs.broker import LogBroker
 from swarm.actors.control.logs.failures import FailureRecorder
@@ -106,6 +108,8 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),
     LeaderActorDefinition(AlertsPlanner.name, partial(_make_planner_loop, AlertsPlanner())),
     LeaderActorDefinition("alerts", AlertNotifier, on_wire=True),
+    LeaderActorDefinition("certificates", lambda manager, term: CertificateApi(manager), on_wire=True),
+    LeaderActorDefinition("certificate-issuer", make_certificate_issuer),
 )
 
 

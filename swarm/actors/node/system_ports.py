@@ -31,6 +31,7 @@ from swarm.ports.network.arp import probe_gateways
 from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.network.engine_net import dial_engine, dial_plugin, get_engine_group, strip_own_docker_host
 from swarm.ports.network.host_names import get_fqdn, resolve_host
+from swarm.ports.network.internet import Internet
 from swarm.ports.network.machine_net import (
     detect_outward_address,
     get_interface_address,
@@ -60,6 +61,7 @@ from swarm.ports.wireguard import TunnelDevices, WireGuard
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.transfer.service import TransferService
 from swarm.wire.addresses import split_address
+from swarm.wire.internet import SystemInternet
 from swarm.wire.local import SOCKET_PATH_BYTES_MAX, LocalListener, listen_local, open_local_listener
 from swarm.wire.webhooks import post_webhook
 from swarm.wire.websocket.net import open_net
@@ -272,6 +274,10 @@ class SystemPorts:
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
         """Measure the file systems in a thread, since a disk may hang."""
         return await threads.run_sync(measure_disk_space, [str(state.root), *directories], abandon_on_cancel=True)
+
+    def make_internet(self) -> Internet:
+        """Return the host's resolver and an HTTP client."""
+        return SystemInternet()
 
     async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
         """Post to a webhook over HTTP or HTTPS."""

@@ -23,6 +23,7 @@ from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports.entropy import Entropy
+from swarm.ports.network.internet import Internet
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_store import StoredTask
 from swarm.ports.volumes.csi_plugins import CsiPlugins
@@ -134,6 +135,8 @@ class SimMachine:
     post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
     """The receiver of the host's requests to webhooks."""
     proxy: MemoryProxy = field(factory=MemoryProxy, kw_only=True)
+    internet: Internet | None = field(default=None, kw_only=True)
+    """The DNS records and servers outside the cluster, as this host sees them."""
     on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
     """A callback that runs after a power loss has killed the host's tasks."""
 

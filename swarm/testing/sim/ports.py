@@ -27,6 +27,7 @@ from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
 from swarm.ports.ingress.proxy import Proxy
+from swarm.ports.network.internet import Internet
 from swarm.ports.network.pings import NO_ANSWER_MESSAGE
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.node_file import NodeFile
@@ -39,6 +40,7 @@ from swarm.ports.system.own_usage import DaemonUsage
 from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.ports.wireguard import TunnelDevices
+from swarm.testing.doubles.internet import SimInternet
 from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
@@ -244,6 +246,10 @@ class SimPorts:
         if self.machine.post_webhook is None:
             return WebhookResponse(error="cannot connect to the receiver: Connection refused")
         return await self.machine.post_webhook(url, request)
+
+    def make_internet(self) -> Internet:
+        """Return the scenario's internet. Without one, no host name resolves."""
+        return self.machine.internet or SimInternet()
 
     async def probe_connection(self, address: str) -> str:
         """Return why a connection to this address would fail in the simulated network, or "" if it would succeed."""

@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention
+from swarm.model.ingress.names import find_host_problem
 from swarm.model.one_off import OneOffSpec
 from swarm.plan.exec import format_command
 from swarm.wire.messages.exec import FindFile, PortConnection
@@ -64,6 +65,11 @@ def _describe_store_change(action: str, *names: str, detail: str = "", is_dry_ru
     return AuditOperation(
         action, _format_object_names(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
     )
+
+
+def _describe_certificate_change(action: str, *hosts: str) -> AuditOperation:
+    """Describe a change to certificates. An argument that is not a host name may be a key, and is left out."""
+    return _describe_store_change(action, *[host for host in hosts if not find_host_problem(host)])
 
 
 def _describe_host_change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> AuditOperation:
@@ -135,6 +141,9 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     # An invalid webhook name may be a URL, which is a secret.
     "alerts.add_webhook": lambda m: _describe_store_change("webhook.create", *filter(is_webhook_name, [m.name])),
     "alerts.remove_webhooks": lambda m: _describe_store_change("webhook.remove", *filter(is_webhook_name, m.names)),
+    "certificates.set": lambda m: _describe_certificate_change("certificate.set", m.host),
+    "certificates.remove": lambda m: _describe_certificate_change("certificate.remove", *m.hosts),
+    "certificates.renew": lambda m: _describe_certificate_change("certificate.renew", m.host),
     "alerts.test_webhooks": lambda m: _describe_host_change("webhook.test", *filter(is_webhook_name, m.names)),
     "ca.join": lambda m: _describe_store_change("node.join"),
     "control.backup": lambda m: describe_access("cluster.backup"),
@@ -199,7 +208,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
 """The rules for requests that are recorded, by tag."""
 
 DENIALS_ONLY_TAGS: Final = frozenset("""
-    alerts.list alerts.list_webhooks
+    alerts.list alerts.list_webhooks certificates.list
     agent.check_leave audit.read ca.renew_expired ca.root control.cluster.get control.cluster.watch control.events
     control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
     control.service.history control.service.list control.service.progress control.service.why control.task.get

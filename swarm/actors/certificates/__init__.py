@@ -1,0 +1,1 @@
+"""Obtains and renews the certificates of routed hosts on the leader, and serves `swarm cert`."""

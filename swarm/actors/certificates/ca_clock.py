@@ -1,0 +1,40 @@
+"""Corrects the leader's wall clock with the Date header of the CA's responses.
+
+Lifetimes and rate limits run on the CA's clock. A leader whose clock had jumped ahead would otherwise take every
+certificate for expired and every bucket for full, and use up a week's limit in a minute.
+"""
+
+from __future__ import annotations
+
+from swarm.model.ids import Instant
+from swarm.ports.clock import Clock
+
+SKEW_TOLERANCE_S = 60.0
+"""The difference between two clocks that is ignored. It covers the header's resolution and the time in transit."""
+
+
+class CaClock:
+    """The CA's time as far as it is known, and otherwise the host's."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._offset_s = 0.0
+        self._origin: float | None = None
+        """The wall clock's distance from the monotonic clock at the CA's last response. It changes only in a jump."""
+
+    def now(self) -> Instant:
+        return Instant(self._clock.now() + self._offset_s)
+
+    @property
+    def is_synchronized(self) -> bool:
+        """Whether the CA has responded since this leader's election and since the wall clock last jumped."""
+        return self._origin is not None and abs(self._measure_origin() - self._origin) < SKEW_TOLERANCE_S
+
+    def observe(self, date: float | None) -> None:
+        """Note a response from the CA. `date` is None if the response did not tell the time."""
+        offset_s = 0.0 if date is None else date - self._clock.now()
+        self._offset_s = offset_s if abs(offset_s) >= SKEW_TOLERANCE_S else 0.0
+        self._origin = self._measure_origin()
+
+    def _measure_origin(self) -> float:
+        return self._clock.now() - self._clock.monotonic()

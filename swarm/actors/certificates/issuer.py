@@ -1,0 +1,142 @@
+"""Implements the leader's `certificate-issuer` actor, which runs each host's next step when it is due.
+
+The hosts wait in a heap, ordered by the time of their next step. A change in the store wakes only the hosts that it
+affects, so the cost follows what is due and not the number of hosts. A host never has two jobs at once.
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+from collections.abc import Iterable
+from math import inf
+
+import trio
+
+from swarm.actors.certificates.worker import CertificatePorts, CertificateWorker, HostTimers
+from swarm.actors.store.messages import Committed, WatchStore
+from swarm.model.certificates import HostCertificate
+from swarm.model.changes import Kind
+from swarm.model.errors import SwarmError
+from swarm.model.events import Event
+from swarm.model.objects import Cluster, Service
+from swarm.model.store.view import StoreView
+from swarm.plan.certificates.steps import list_covered_hosts
+from swarm.runtime.actor import Actor, handles
+from swarm.runtime.turn import Turn
+
+log = logging.getLogger(__name__)
+
+STORE_WATCH_WINDOW = 256
+JOBS_MAX = 64
+"""The maximum number of hosts whose steps run at once. Most of a step is spent waiting for a host that does not answer."""
+SLEEP_S_MAX = 6 * 3600.0
+"""The longest time for which a host sleeps. Sleeps use the monotonic clock, which stands still in a suspended machine."""
+STORE_RETRY_DELAY_S = 2.0
+STARTUP_SPREAD_S = 600.0
+"""Seconds over which a new leader spreads its first periodic requests for the hosts that have a certificate."""
+BUCKET_CLEANUP_INTERVAL_S = 3600.0
+
+
+class CertificateIssuer(Actor):
+    """The `certificate-issuer` actor, which runs for as long as this manager is the leader."""
+
+    def __init__(self, ports: CertificatePorts) -> None:
+        self._ports = ports
+        self._worker = CertificateWorker(ports)
+        self._timers: dict[str, HostTimers] = {}
+        self._due: dict[str, float] = {}
+        """The monotonic time of each waiting host's next step. A running host has an entry if it was woken meanwhile."""
+        self._heap: list[tuple[float, str]] = []
+        """The entries of `_due`, along with outdated ones, which are skipped."""
+        self._running: set[str] = set()
+        self._wakeup = trio.Event()
+        self._is_cleaning = False
+
+    async def on_start(self) -> None:
+        kinds = frozenset({Kind.SERVICE, Kind.CLUSTER, Kind.CERTIFICATE, Kind.ACME_BUCKET})
+        self.keep_subscribed(self._ports.store, WatchStore(kinds), window=STORE_WATCH_WINDOW)
+        self.job(self._dispatch_steps)
+
+    @handles(Committed)
+    def handle_committed(self, committed: Committed, turn: Turn[None]) -> None:
+        view = committed.view
+        if committed.is_initial:
+            self._wake_all(view)
+        for event in committed.events:
+            self._handle_event(view, event)
+        if view.certificates.list_buckets() and not self._is_cleaning:
+            self._is_cleaning = True
+            self.job(self._clean_buckets)
+
+    def _handle_event(self, view: StoreView, event: Event) -> None:
+        match event.before, event.after:
+            case Cluster(settings=before), Cluster(settings=after) if before.ingress != after.ingress:
+                self._timers.clear()
+                self._wake_all(view)
+            case (Service(), _) | (_, Service()):
+                old, new = (_list_hosts(service) for service in (event.before, event.after))
+                self._wake({host for host, _ in old ^ new})
+            case (HostCertificate(host=host), _) | (_, HostCertificate(host=host)):
+                self._wake({host, *list_covered_hosts(view, host)})
+
+    def _wake_all(self, view: StoreView) -> None:
+        hosts = sorted({*view.routes.list_hosts(), *(record.host for record in view.certificates.all())})
+        for host in hosts:
+            if host not in self._timers:
+                start = trio.current_time() + self._ports.entropy.uniform(0.0, min(STARTUP_SPREAD_S, len(hosts)))
+                self._timers[host] = HostTimers(window_at=start, redirect_at=start)
+        self._wake(hosts)
+
+    def _wake(self, hosts: Iterable[str]) -> None:
+        for host in sorted(hosts):
+            self._schedule(host, trio.current_time())
+
+    def _schedule(self, host: str, at: float) -> None:
+        """Run the host's next step at the given time, unless it is due earlier."""
+        if at < self._due.get(host, inf):
+            self._due[host] = at
+            heapq.heappush(self._heap, (at, host))
+            self._wakeup.set()
+
+    async def _dispatch_steps(self) -> None:
+        while True:
+            while self._heap and self._heap[0][0] <= trio.current_time() and len(self._running) < JOBS_MAX:
+                at, host = heapq.heappop(self._heap)
+                if self._due.get(host) == at and host not in self._running:
+                    del self._due[host]
+                    self._running.add(host)
+                    self.job(self._run_step, host)
+            self._wakeup = trio.Event()
+            with trio.move_on_at(self._heap[0][0] if self._heap and len(self._running) < JOBS_MAX else inf):
+                await self._wakeup.wait()
+
+    async def _run_step(self, host: str) -> None:
+        try:
+            delay_s = await self._worker.run_step(host, self._timers.setdefault(host, HostTimers()))
+        except SwarmError as error:
+            log.debug("certificate of %s: cannot write to the store: %s", host, error.text)
+            delay_s = STORE_RETRY_DELAY_S
+        self._running.remove(host)
+        if self._due.pop(host, None) is not None:  # the store changed during the step
+            delay_s = 0.0
+        if delay_s == inf:
+            self._timers.pop(host, None)
+        else:
+            # A step that is due a fraction of the clock's resolution from now must not run again without time passing.
+            self._schedule(host, trio.current_time() + (min(max(delay_s, 0.01), SLEEP_S_MAX) if delay_s > 0 else 0.0))
+        self._wakeup.set()
+
+    async def _clean_buckets(self) -> None:
+        while self._ports.view().certificates.list_buckets():
+            await trio.sleep(BUCKET_CLEANUP_INTERVAL_S)
+            try:
+                await self._worker.delete_obsolete_buckets()
+            except SwarmError as error:
+                log.debug("cannot delete rate limit buckets: %s", error.text)
+        self._is_cleaning = False
+
+
+def _list_hosts(service: object) -> set[tuple[str, bool]]:
+    """Return each host that a service routes, with whether it has TLS."""
+    return {(route.host, route.has_tls) for route in service.spec.routes} if isinstance(service, Service) else set()

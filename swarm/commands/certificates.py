@@ -1,0 +1,117 @@
+"""Implements `swarm cert`, which manages the TLS certificates of routed hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error
+from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
+from swarm.commands.common.listing import Listing
+from swarm.model.ingress.names import normalize_host
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.wire.messages.certificates import (
+    CertificateView,
+    ListCertificates,
+    RemoveCertificates,
+    RenewCertificate,
+    SetCertificate,
+)
+
+RENEWAL_WAIT_S = 120.0
+POLL_INTERVAL_S = 0.25
+
+
+def list_certificates(context: Context, now: float) -> None:
+    header = ("HOST", "TYPE", "STATE", "ISSUER", "EXPIRES", "RENEWS", "PROBLEM")
+    rows = partial(map, partial(_build_row, now))
+    keys = {
+        "host": lambda certificate: [certificate.host],
+        "type": lambda certificate: [_get_type(certificate)],
+        "state": lambda certificate: [_get_state(certificate, now)],
+    }
+    listing.show_list(context, context.ask(ListCertificates()), Listing(header, rows, lambda each: each.host, keys))
+
+
+def _get_type(certificate: CertificateView) -> str:
+    return "custom" if certificate.is_custom else "automatic"
+
+
+def _get_state(certificate: CertificateView, now: float) -> str:
+    if certificate.is_ordering:
+        return "ordering"
+    if not certificate.not_after:
+        return "missing"
+    if certificate.not_after <= now:
+        return "expired"
+    return "valid" if certificate.is_used else "unused"
+
+
+def _format_relative_time(instant: float, now: float) -> str:
+    return f"in {output.format_age(instant, now)}" if instant > now else f"{output.format_age(now, instant)} ago"
+
+
+def _describe_problem(certificate: CertificateView) -> str:
+    if not certificate.next_attempt_at or "checking every" in certificate.problem:
+        return certificate.problem
+    return f"{certificate.problem}; next attempt at {output.format_time(certificate.next_attempt_at)}"
+
+
+def _build_row(now: float, certificate: CertificateView) -> tuple[str, ...]:
+    expires = _format_relative_time(certificate.not_after, now) if certificate.not_after else ""
+    renews = ""
+    if certificate.renew_at and certificate.is_used:
+        renews = _format_relative_time(certificate.renew_at, now) if certificate.renew_at > now else "due"
+    kind, state = _get_type(certificate), _get_state(certificate, now)
+    return certificate.host, kind, state, certificate.issuer, expires, renews, _describe_problem(certificate)
+
+
+def _read_pem(option: str, source: str) -> bytes:
+    try:
+        return read_at_most(source, SECRET_BYTES_MAX)
+    except (OSError, ValueError) as error:
+        # A key that was passed instead of its file name must not end up in a job's log.
+        name = "its value, which must be a file name" if "-----" in source else source
+        exit_with_usage_error(f"{option}: cannot read {name}: {describe_read_error(error)}")
+
+
+def set_certificate(context: Context, host: str, chain_source: str, key_source: str) -> None:
+    chain = _read_pem("--cert", chain_source)
+    key = chain if key_source == chain_source else _read_pem("--key", key_source)
+    certificate = context.ask(SetCertificate(normalize_host(host), chain, key))
+    context.show(certificate, [certificate.host])
+    if not context.quiet:
+        unused = "" if certificate.is_used else "; no route uses it yet"
+        expiry = output.format_time(certificate.not_after)
+        output.note(f"the certificate expires at {expiry} and is not renewed automatically{unused}")
+
+
+def remove_certificates(context: Context, hosts: Sequence[str]) -> None:
+    removed = context.ask(RemoveCertificates(tuple(map(normalize_host, hosts))))
+    context.show(removed, [certificate.host for certificate in removed])
+
+
+def renew_certificate(context: Context, host: str, detach: bool) -> None:
+    """Request a certificate, and wait for the outcome unless `detach` is set. Exit with 1 if the order fails."""
+    certificate = context.ask(RenewCertificate(normalize_host(host)))
+    if not detach:
+        if not context.quiet:
+            output.note(f"ordering a certificate for {certificate.host}")
+        certificate = _wait_for_order(context, certificate)
+    context.show(certificate, [certificate.host])
+
+
+def _wait_for_order(context: Context, certificate: CertificateView) -> CertificateView:
+    deadline, host = monotonic_seconds() + RENEWAL_WAIT_S, certificate.host
+    while certificate.is_ordering:
+        if monotonic_seconds() > deadline:
+            exit_with_error(f"the order for {host} is still in progress", hint="follow it with `swarm cert ls`")
+        sleep_blocking(POLL_INTERVAL_S)
+        found = context.ask(ListCertificates((host,)))
+        if not found:
+            exit_with_error(f"the order for {host} was dropped, because its route or certificate has changed")
+        certificate = found[0]
+    if certificate.failing_since:
+        exit_with_error(f"no certificate was issued for {host}: {_describe_problem(certificate)}")
+    return certificate

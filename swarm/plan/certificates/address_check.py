@@ -1,0 +1,89 @@
+"""Evaluates the check before an order, in which the leader fetches a made-up challenge from each address of a host. Pure.
+
+A deployer chooses the host name, and so the addresses. The result therefore holds nothing of a response but its status.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from enum import Enum, auto
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+
+from attrs import frozen
+
+from swarm.model.certificates import CertificateProblem
+from swarm.plan.certificates import problems
+from swarm.plan.certificates.problems import Problem
+
+CHECK_INTERVAL_S = 30.0
+ADDRESSES_MAX = 32
+"""The maximum number of addresses of one host that are checked."""
+REDIRECT_STATUSES = (301, 302, 303, 307, 308)
+
+_METADATA_ADDRESSES = frozenset(
+    map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254", "fd20:ce::254"))
+)
+"""The addresses of cloud providers' metadata services that are not link-local."""
+_NAT64_RANGE = ip_network("64:ff9b::/96")
+
+
+class ProbeOutcome(Enum):
+    ANSWERED = auto()
+    """The response was the correct answer to the challenge."""
+    WRONG_ANSWER = auto()
+    REDIRECT_LOOP = auto()
+    NO_RESPONSE = auto()
+    NO_ROUTE = auto()
+    """The leader cannot test the address, usually because it has no IPv6."""
+    FORBIDDEN = auto()
+    """The address was not contacted; see `is_forbidden_address`."""
+
+
+@frozen
+class ProbeResult:
+    """The result of fetching the challenge from one address."""
+
+    address: str
+    outcome: ProbeOutcome
+    status: int = 0
+
+
+def is_forbidden_address(text: str) -> bool:
+    """Return True for the addresses that the check never contacts: link-local, metadata, multicast and unspecified."""
+    address = ip_address(text)
+    if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64_RANGE):
+        address = IPv4Address(address.packed[-4:])
+    return address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA_ADDRESSES
+
+
+def select_addresses(addresses: Iterable[str]) -> list[str]:
+    """Return the addresses to check. They are sorted, so that round-robin DNS does not change the message."""
+    return sorted(set(addresses), key=lambda address: (":" in address, address))[:ADDRESSES_MAX]
+
+
+def evaluate_probes(
+    host: str, results: Sequence[ProbeResult], node_addresses: Collection[str], http_port: int
+) -> Problem | None:
+    """Return the reason why the CA could not validate the host, or None if every address that was tested answered."""
+    checking = f"checking every {CHECK_INTERVAL_S:g} s"
+    if not results:
+        return Problem(CertificateProblem.NO_DNS, f"{host} has no address yet: point it at this cluster; {checking}")
+    tested = [result for result in results if result.outcome is not ProbeOutcome.NO_ROUTE] or results
+    failed = [result for result in tested if result.outcome is not ProbeOutcome.ANSWERED]
+    if not failed:
+        return None
+    for result in failed:
+        if result.status in problems.FRONT_PROXY_STATUSES:
+            return problems.describe_front_proxy(result.status)
+        if result.outcome is ProbeOutcome.REDIRECT_LOOP:
+            return problems.describe_redirect_loop(host)
+    first = failed[0]
+    is_silent = first.outcome in (ProbeOutcome.NO_RESPONSE, ProbeOutcome.NO_ROUTE)
+    if len(failed) < len(tested) and not (is_silent and first.address in node_addresses):
+        return problems.describe_stale_record(host, first.address)
+    if is_silent:
+        return problems.describe_closed_port(first.address, http_port)
+    # No address is this cluster's. That is the normal state of a site that is deployed before it moves here.
+    answer = f" (it answers with status {first.status})" if first.status else ""
+    text = f"{host} leads to {first.address}, which is not this cluster{answer}: point it at this cluster; {checking}"
+    return Problem(CertificateProblem.NO_DNS, text)

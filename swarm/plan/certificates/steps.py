@@ -1,0 +1,184 @@
+"""Decides the next step for one host from the store alone, so that a new leader continues where the last one stopped. Pure.
+
+| the host | step |
+|---|---|
+| has a record that no longer fits its routes, the settings or the time | `UPDATE_RECORD` |
+| has an open order | `CONTINUE_ORDER`, once the backoff has passed |
+| needs a certificate | `CHECK_ADDRESSES`, which may start an order (`orders.py`) |
+| has a certificate that is not due | `MONITOR`: ask for the renewal window, and look for a redirect loop |
+| is not routed with TLS | `WAIT` until its certificate expires |
+"""
+
+from __future__ import annotations
+
+import hashlib
+from enum import Enum, auto
+from math import inf
+
+from attrs import evolve, frozen
+
+from swarm.model.certificates import CertificateProblem, HostCertificate, to_wildcard
+from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.ids import NEVER, Instant
+from swarm.model.specs import IngressSettings
+from swarm.model.specs.routes import LETS_ENCRYPT_URL
+from swarm.model.store.view import StoreView
+from swarm.plan.certificates.problems import Problem
+from swarm.plan.certificates.rate_limits import HOUR_S, get_failure_limit, take_tokens
+
+CLOCK_TOLERANCE_S = 600.0
+"""Seconds by which a record may be dated in the future before its backoff is attributed to a wrong clock."""
+_PRIVATE_SUFFIXES = (".local", ".localhost", ".internal", ".home.arpa")
+
+
+class StepKind(Enum):
+    WAIT = auto()
+    UPDATE_RECORD = auto()
+    CHECK_ADDRESSES = auto()
+    CONTINUE_ORDER = auto()
+    MONITOR = auto()
+
+
+@frozen
+class HostStep:
+    """The next thing to do for a host."""
+
+    kind: StepKind
+    until: float = inf
+    """The time at which a `WAIT` or `MONITOR` step ends."""
+    changes: Transaction = ()
+    """The changes of an `UPDATE_RECORD` step."""
+
+
+def get_settings(view: StoreView) -> IngressSettings:
+    return IngressSettings() if view.cluster is None else view.cluster.settings.ingress
+
+
+def compute_ca_digest(settings: IngressSettings) -> str:
+    """Return a digest of the settings whose change may fix a failed order."""
+    return hashlib.sha256(f"{settings.acme_url} {settings.http_port} {settings.acme_root}".encode()).hexdigest()[:16]
+
+
+def is_routed_with_tls(view: StoreView, host: str) -> bool:
+    return any(use.route.has_tls for use in view.routes.list_uses(host))
+
+
+def find_unorderable_reason(host: str, directory_url: str) -> str:
+    """Return the reason why the CA cannot issue a certificate for the host, or an empty string."""
+    if host.startswith("*."):
+        return f"{host} is a wildcard, which gets no automatic certificate: provide one with swarm cert set"
+    if directory_url == LETS_ENCRYPT_URL and ("." not in host or host.endswith(_PRIVATE_SUFFIXES)):
+        return f"{host} is not a public name: provide a certificate with swarm cert set, or set tls to off"
+    return ""
+
+
+def needs_automatic_certificate(view: StoreView, host: str) -> bool:
+    """Return True if the leader orders and renews the host's certificate."""
+    return (
+        is_routed_with_tls(view, host)
+        and view.certificates.is_automatic(host)
+        and not find_unorderable_reason(host, get_settings(view).acme_url)
+    )
+
+
+def get_record(view: StoreView, host: str) -> HostCertificate:
+    """Return the host's record, or an empty one that is not stored yet."""
+    return view.certificates.get(host) or HostCertificate(host)
+
+
+def save_record(view: StoreView, record: HostCertificate, now: Instant) -> Transaction:
+    """Return the change that stores the record, or nothing if it is unchanged. An empty record is deleted."""
+    stored = view.certificates.get(record.host)
+    if not (record.chain or record.problem or record.order or record.is_requested or record.failures):
+        return () if stored is None else (Delete(Kind.CERTIFICATE, stored.host, stored.version),)
+    if record == stored:
+        return ()
+    record = evolve(record, changed_at=now)
+    return (Create(record),) if stored is None else (Update(record),)
+
+
+def set_problem(record: HostCertificate, problem: Problem | None) -> HostCertificate:
+    if problem is None:
+        return evolve(record, problem="", problem_kind=CertificateProblem.NONE)
+    return evolve(record, problem=problem.text, problem_kind=problem.kind)
+
+
+def clear_attempts(record: HostCertificate) -> HostCertificate:
+    """Return the record without its order, backoff and problem. A redirect loop has nothing to do with orders, and stays."""
+    if record.problem_kind is not CertificateProblem.REDIRECT_LOOP or record.awaits_check:
+        record = set_problem(record, None)
+    return evolve(
+        record, order=None, failures=0, failing_since=NEVER, next_attempt_at=NEVER, awaits_check=False,
+        is_requested=False, ca_digest="",
+    )  # fmt: skip
+
+
+def abandon_order(view: StoreView, record: HostCertificate, now: Instant) -> Transaction:
+    """Return the changes that account for an order whose outcome will never be known: it may have failed validation."""
+    order = record.order
+    return take_tokens(view, [get_failure_limit(order.directory_url, record.host)], now) if order and order.url else ()
+
+
+def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
+    """Return the next step for a host, which may be routed, have a record, or both."""
+    record, is_automatic = get_record(view, host), needs_automatic_certificate(view, host)
+    wanted = _reconcile_attempts(view, record, now) if is_automatic else _reconcile_unordered(view, record, now)
+    if wanted != record:
+        abandonment = abandon_order(view, record, now) if wanted.order is None else ()
+        return HostStep(StepKind.UPDATE_RECORD, changes=(*save_record(view, wanted, now), *abandonment))
+    if not is_automatic:
+        is_served = is_routed_with_tls(view, host) and view.certificates.find_covering(host) is not None
+        kind = StepKind.MONITOR if is_served and not host.startswith("*.") else StepKind.WAIT
+        # An expired certificate that is in use is looked at again, because the routes that it covers may go away.
+        until = record.not_after if now < record.not_after else now + HOUR_S
+        return HostStep(kind, until if record.chain else inf)
+    is_backing_off = now < record.next_attempt_at and not record.is_requested
+    if record.order is not None:
+        return HostStep(StepKind.WAIT, record.next_attempt_at) if is_backing_off else HostStep(StepKind.CONTINUE_ORDER)
+    is_current = record.directory_url == get_settings(view).acme_url and now < record.renew_at
+    if is_current and not record.is_requested and not record.failing_since:
+        return HostStep(StepKind.MONITOR, record.renew_at)
+    if is_backing_off and not record.awaits_check:
+        return HostStep(StepKind.WAIT, record.next_attempt_at)
+    return HostStep(StepKind.CHECK_ADDRESSES)
+
+
+def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
+    """Return the record of a host with automatic certificates, without a backoff that no longer applies."""
+    settings = get_settings(view)
+    has_other_ca = record.ca_digest not in ("", compute_ca_digest(settings))
+    was_unorderable = record.problem_kind is CertificateProblem.NEEDS_CUSTOM and not record.ca_digest
+    if has_other_ca or was_unorderable:
+        return evolve(clear_attempts(record), is_requested=record.is_requested)
+    if record.changed_at > now + CLOCK_TOLERANCE_S and record.next_attempt_at > now:
+        return evolve(record, next_attempt_at=now, failing_since=min(record.failing_since, now))
+    return record
+
+
+def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
+    """Return the record of a host for which nothing is ordered."""
+    host, is_routed = record.host, is_routed_with_tls(view, record.host)
+    record = clear_attempts(record)
+    if not is_routed:
+        record = set_problem(record, None)
+    # A certificate that is in use is never deleted. That would gain nothing, and a wrong clock would take the site down.
+    if record.chain and record.not_after <= now and not is_in_use(view, record):
+        kept = HostCertificate(host, changed_at=record.changed_at, version=record.version)
+        record = evolve(kept, problem=record.problem, problem_kind=record.problem_kind)
+    if is_routed and view.certificates.find_custom(host) is None:
+        reason = find_unorderable_reason(host, get_settings(view).acme_url)
+        return set_problem(record, Problem(CertificateProblem.NEEDS_CUSTOM, reason))
+    return record
+
+
+def is_in_use(view: StoreView, record: HostCertificate) -> bool:
+    """Return True if the proxies present this certificate for a routed host."""
+    hosts = (host for host in list_covered_hosts(view, record.host) if is_routed_with_tls(view, host))
+    return any(each is not None and each.host == record.host for each in map(view.certificates.find_covering, hosts))
+
+
+def list_covered_hosts(view: StoreView, name: str) -> list[str]:
+    """Return the routed hosts for which a certificate with this name is valid, sorted."""
+    if not name.startswith("*."):
+        return [name] if name in view.routes.list_hosts() else []
+    return sorted(host for host in view.routes.list_hosts() if to_wildcard(host) == name)

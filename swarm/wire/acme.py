@@ -1,0 +1,272 @@
+"""Implements a client for ACME (RFC 8555) with HTTP-01 challenges and renewal information (RFC 9773).
+
+The client keeps only caches: the directory and unused nonces. An order can be continued by any client that has the
+account, the order's URL and the certificate's key. Nothing in a response is trusted to have the expected type or size.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+import trio
+from attrs import frozen
+
+from swarm.backoff import Backoff
+from swarm.ca.acme import create_host_csr, sign_request
+from swarm.model.certificates import AcmeAccount
+from swarm.plan.certificates.problems import AcmeError
+from swarm.plan.certificates.renewal import RenewalWindow
+from swarm.ports.network.internet import Internet, InternetError, InternetRequest, InternetResponse
+
+REQUEST_TIMEOUT_S = 15.0
+BAD_NONCE_ATTEMPTS_MAX = 20
+NONCES_MAX = 16
+URL_LENGTH_MAX = 1024
+DIRECTORY_TTL_S = 3600.0
+POLL_DELAY_S, POLL_DELAY_S_MAX = 0.2, 5.0
+"""The initial and maximum delay between two requests for the state of an order, unless the CA asks for a longer one."""
+POLL_DURATION_S_MAX = 90.0
+"""Seconds after which an order that is still in progress is left for a later attempt."""
+_ERROR_PREFIX = "urn:ietf:params:acme:error:"
+
+
+@frozen
+class AcmeDirectory:
+    """The URLs of a CA's resources. The optional ones are empty if the CA does not have them."""
+
+    new_nonce: str
+    new_account: str
+    new_order: str
+    renewal_info: str = ""
+    terms: str = ""
+    caa_identity: str = ""
+    """The name by which a CAA record permits this CA."""
+
+
+class AcmeClient:
+    """A client for one CA. Its methods may run concurrently, and raise `AcmeError`."""
+
+    def __init__(
+        self, internet: Internet, directory_url: str, roots: str, on_date: Callable[[float | None], None]
+    ) -> None:
+        """`on_date` is called for each response, with the time in its Date header."""
+        self.directory_url = directory_url
+        self.roots = roots
+        self.directory: AcmeDirectory | None = None
+        """The directory that was fetched last."""
+        self._internet = internet
+        self._on_date = on_date
+        self._directory_expires_at = 0.0
+        self._nonces: deque[str] = deque(maxlen=NONCES_MAX)
+
+    async def fetch_directory(self, *, uses_cache: bool = True) -> AcmeDirectory:
+        if self.directory is not None and uses_cache and trio.current_time() < self._directory_expires_at:
+            return self.directory
+        document = _parse_json(await self._send("GET", self.directory_url))
+        meta = _get_object(document, "meta")
+        identities = [each for each in _get_list(meta, "caaIdentities") if isinstance(each, str)]
+        renewal_info, terms = document.get("renewalInfo"), meta.get("termsOfService")
+        self.directory = AcmeDirectory(
+            *(_require_url(document.get(name), f"{name} in its directory") for name in ("newNonce", "newAccount", "newOrder")),
+            renewal_info=str(renewal_info) if _is_url(renewal_info) else "",
+            terms=str(terms) if _is_url(terms, schemes=("https://", "http://", "data:")) else "",
+            caa_identity=identities[0] if identities else "",
+        )  # fmt: skip
+        self._directory_expires_at = trio.current_time() + DIRECTORY_TTL_S
+        return self.directory
+
+    async def register(self, key: str) -> str:
+        """Create an account for the key, or find the existing one. Return its URL."""
+        directory = await self.fetch_directory()
+        response = await self._post(key, "", directory.new_account, {"termsOfServiceAgreed": True})
+        return _require_url(response.headers.get("location"), "the account's URL")
+
+    async def create_order(self, account: AcmeAccount, host: str, replaces: str = "") -> str:
+        """Order a certificate for the host, and return the order's URL. `replaces` is the ID of its predecessor."""
+        directory = await self.fetch_directory()
+        payload: dict[str, object] = {"identifiers": [{"type": "dns", "value": host}]}
+        response = None
+        if replaces and directory.renewal_info:
+            try:
+                response = await self._post(
+                    account.key, account.url, directory.new_order, {**payload, "replaces": replaces}
+                )
+            except AcmeError as error:
+                # Status 409 means that another order has replaced the certificate. CAs also refuse to replace a
+                # certificate that they have forgotten or that belongs to another account, each in its own way.
+                if error.type == "rateLimited" or error.status not in (400, 401, 403, 404, 409, 500):
+                    raise
+        if response is None:
+            response = await self._post(account.key, account.url, directory.new_order, payload)
+        return _require_url(response.headers.get("location"), "the order's URL")
+
+    async def complete_order(self, account: AcmeAccount, order_url: str, host: str, key: str) -> bytes:
+        """Take an order from whichever state it is in to its end, and return the certificate chain."""
+        deadline, backoff = trio.current_time() + POLL_DURATION_S_MAX, Backoff(POLL_DELAY_S, POLL_DELAY_S_MAX)
+        while True:
+            response = await self._post(account.key, account.url, order_url)
+            order = _parse_json(response)
+            if order.get("status") == "ready":
+                finalize_url = _require_url(order.get("finalize"), "the order's finalize URL")
+                response = await self._post(account.key, account.url, finalize_url, {"csr": create_host_csr(key, host)})
+                order = _parse_json(response)
+            status = order.get("status")
+            if status == "valid":
+                url = _require_url(order.get("certificate"), "the certificate's URL")
+                return (await self._post(account.key, account.url, url)).body
+            if status in ("pending", "invalid"):
+                response = await self._answer_challenge(account, order, is_pending=status == "pending")
+            if status not in ("pending", "ready", "processing"):
+                raise _convert_problem(_get_object(order, "error"), "the order has expired or failed", ends_order=True)
+            delay_s = max(backoff.next_delay_s(), _parse_retry_after_s(response))
+            if trio.current_time() + delay_s > deadline:
+                raise AcmeError("the CA has not completed the order yet", retry_after_s=delay_s)
+            await trio.sleep(delay_s)
+
+    async def _answer_challenge(
+        self, account: AcmeAccount, order: Mapping[str, Any], *, is_pending: bool
+    ) -> InternetResponse:
+        """Ask the CA to validate the order's host, unless it has begun. Raise the error of a failed validation."""
+        url = _require_url(next(iter(_get_list(order, "authorizations")), None), "the order's authorization")
+        response = await self._post(account.key, account.url, url)
+        authorization = _parse_json(response)
+        challenges = [each for each in _get_list(authorization, "challenges") if isinstance(each, dict)]
+        challenge = next((each for each in challenges if each.get("type") == "http-01"), {})
+        if "invalid" in (authorization.get("status"), challenge.get("status")):
+            raise _convert_problem(_get_object(challenge, "error"), "the validation failed", ends_order=True)
+        if not is_pending or authorization.get("status") != "pending":
+            return response
+        if not challenge:
+            raise AcmeError("the CA offers no HTTP-01 challenge for this host", "rejectedIdentifier", ends_order=True)
+        if challenge.get("status") == "pending":
+            await self._post(account.key, account.url, _require_url(challenge.get("url"), "the challenge's URL"), {})
+        return response
+
+    async def fetch_renewal_window(self, certificate_id: str) -> RenewalWindow | None:
+        """Return the period in which the CA wants the certificate renewed, or None if the CA has no such service."""
+        directory = await self.fetch_directory()
+        if not directory.renewal_info or not certificate_id:
+            return None
+        response = await self._send("GET", f"{directory.renewal_info.rstrip('/')}/{certificate_id}")
+        window = _get_object(_parse_json(response), "suggestedWindow")
+        start, end = _parse_timestamp(window.get("start")), _parse_timestamp(window.get("end"))
+        if start is None or end is None or end <= start:
+            raise AcmeError("the CA sent an invalid renewal window")
+        return RenewalWindow(start, end, _parse_retry_after_s(response))
+
+    async def _post(
+        self, key: str, account_url: str, url: str, payload: Mapping[str, object] | None = None
+    ) -> InternetResponse:
+        attempts = 0
+        while True:
+            if not self._nonces:
+                await self._send("HEAD", (await self.fetch_directory()).new_nonce)
+            if not self._nonces:
+                raise AcmeError("the CA sent no nonce")
+            # The newest nonce is used first. After a badNonce error, that is the one which came with the error.
+            body = sign_request(key, account_url, url, self._nonces.pop(), payload)
+            try:
+                return await self._send("POST", url, body)
+            except AcmeError as error:
+                attempts += 1
+                if error.type != "badNonce" or attempts == BAD_NONCE_ATTEMPTS_MAX:
+                    raise
+
+    async def _send(self, method: str, url: str, body: bytes = b"") -> InternetResponse:
+        request = InternetRequest(method, url, body, "application/jose+json" if body else "", roots=self.roots)
+        try:
+            with trio.fail_after(REQUEST_TIMEOUT_S):
+                response = await self._internet.send(request)
+        except trio.TooSlowError:
+            raise AcmeError(f"the CA at {self.directory_url} did not respond within {REQUEST_TIMEOUT_S:g} s") from None
+        except InternetError as error:
+            raise AcmeError(f"cannot reach the CA at {self.directory_url}: {error}") from None
+        self._on_date(_parse_http_date(response.headers.get("date", "")))
+        if nonce := response.headers.get("replay-nonce"):
+            self._nonces.append(nonce)
+        if response.status >= 300:
+            raise _convert_error_response(response)
+        return response
+
+
+def _convert_error_response(response: InternetResponse) -> AcmeError:
+    try:
+        problem = _parse_json(response)
+    except AcmeError:
+        problem = {}
+    error = _convert_problem(problem, f"the CA answers with status {response.status}", ends_order=False)
+    error.status, error.retry_after_s = response.status, _parse_retry_after_s(response)
+    if response.status == 429:
+        error.type = "rateLimited"
+    is_temporary = error.type in ("rateLimited", "badNonce", "orderNotReady") or response.status == 408
+    error.ends_order = 400 <= response.status < 500 and not is_temporary
+    return error
+
+
+def _convert_problem(problem: Mapping[str, Any], default_text: str, *, ends_order: bool) -> AcmeError:
+    """Convert a problem document (RFC 8555, section 6.7). An order has one host, so one subproblem says it all."""
+    subproblem = next((each for each in _get_list(problem, "subproblems") if isinstance(each, dict)), problem)
+    detail, kind = subproblem.get("detail"), subproblem.get("type")
+    text = f"the CA says: {detail}" if isinstance(detail, str) and detail else default_text
+    return AcmeError(text, kind.removeprefix(_ERROR_PREFIX) if isinstance(kind, str) else "", ends_order=ends_order)
+
+
+def _parse_json(response: InternetResponse) -> dict[str, Any]:
+    try:
+        document = json.loads(response.body)
+    except (ValueError, RecursionError):
+        document = None
+    if not isinstance(document, dict):
+        raise AcmeError("the CA's response is not an ACME document: check --acme-url")
+    return document
+
+
+def _get_object(document: Mapping[str, Any], name: str) -> dict[str, Any]:
+    value = document.get(name)
+    return value if isinstance(value, dict) else {}
+
+
+def _get_list(document: Mapping[str, Any], name: str) -> list[Any]:
+    value = document.get(name)
+    return value if isinstance(value, list) else []
+
+
+def _is_url(value: object, schemes: tuple[str, ...] = ("https://",)) -> bool:
+    is_text = isinstance(value, str) and len(value) <= URL_LENGTH_MAX and value.startswith(schemes)
+    return is_text and all("!" <= character <= "~" for character in str(value))
+
+
+def _require_url(value: object, name: str) -> str:
+    if not _is_url(value):
+        raise AcmeError(f"the CA did not send an HTTPS URL for {name}")
+    return str(value)
+
+
+def _parse_timestamp(value: object) -> float | None:
+    try:
+        date = datetime.fromisoformat(str(value))
+        return date.timestamp() if date.tzinfo else None
+    except (ValueError, OverflowError):
+        return None
+
+
+def _parse_http_date(text: str) -> float | None:
+    try:
+        date = parsedate_to_datetime(text)
+        return (date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp()
+    except (ValueError, OverflowError):
+        return None
+
+
+def _parse_retry_after_s(response: InternetResponse) -> float:
+    """Return the delay in a Retry-After header, or 0. A date is compared with the CA's own clock."""
+    text = response.headers.get("retry-after", "")
+    if text.isascii() and text.isdigit():
+        return float(text[:12])
+    until, now = _parse_http_date(text), _parse_http_date(response.headers.get("date", ""))
+    return 0.0 if until is None or now is None else max(0.0, until - now)

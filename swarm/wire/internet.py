@@ -1,0 +1,109 @@
+"""Implements the `Internet` port with the host's resolver and sockets. The node's own certificate is never presented."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import ssl
+from contextlib import aclosing
+from functools import lru_cache
+from urllib.parse import urlsplit
+
+import trio
+
+import swarm
+from swarm.http.client import HttpClientError, fetch
+from swarm.http.values import Response
+from swarm.ports import threads
+from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse, NoRouteError
+
+LOOKUPS_MAX = 16
+"""The maximum number of concurrent lookups. Lookups that hang must not use up the threads of the rest of the daemon."""
+_NO_ADDRESS_ERRORS = {socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)}
+_NO_ROUTE_ERRORS = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+
+
+class SystemInternet:
+    """The host's access to DNS and to HTTP servers."""
+
+    def __init__(self) -> None:
+        self._lookups = trio.CapacityLimiter(LOOKUPS_MAX)
+
+    async def resolve(self, host: str) -> tuple[str, ...]:
+        def look_up() -> tuple[str, ...]:
+            return tuple({str(entry[4][0]) for entry in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)})
+
+        try:
+            return await threads.run_sync(look_up, abandon_on_cancel=True, limiter=self._lookups)
+        except (OSError, UnicodeError) as error:
+            if isinstance(error, UnicodeError) or error.errno in _NO_ADDRESS_ERRORS:
+                return ()
+            raise InternetError("the DNS lookup failed") from None
+
+    async def send(self, request: InternetRequest) -> InternetResponse:
+        try:
+            return await _send_request(request)
+        except (OSError, ValueError, trio.BrokenResourceError, HttpClientError) as error:
+            raise _convert_error(error) from None
+
+
+async def _send_request(request: InternetRequest) -> InternetResponse:
+    parts = urlsplit(request.url)
+    host, is_https = parts.hostname or "", parts.scheme == "https"
+    headers: tuple[tuple[str, str], ...] = (("User-Agent", f"swarm/{swarm.__version__}"),)
+    if request.content_type:
+        headers = (*headers, ("Content-Type", request.content_type))
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    # Loading the trusted CAs blocks for tens of milliseconds.
+    context = await threads.run_sync(_make_context, request.roots, not request.address) if is_https else None
+    port = parts.port or (443 if is_https else 80)
+    async with await trio.open_tcp_stream(request.address or host, port) as connection:
+        stream: trio.abc.Stream = connection
+        if context is not None:
+            stream = tls = trio.SSLStream(connection, context, server_hostname=host, https_compatible=True)
+            await tls.do_handshake()
+        response = await fetch(stream, request.method, target, headers, request.body, parts.netloc.rpartition("@")[2])
+        body = await _read_body_prefix(response, request.body_bytes_max)
+    return InternetResponse(response.status, dict(response.headers), body)
+
+
+@lru_cache(maxsize=4)
+def _make_context(roots: str, verifies: bool) -> ssl.SSLContext:
+    if verifies:
+        return ssl.create_default_context(cadata=roots or None)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+async def _read_body_prefix(response: Response, bytes_max: int) -> bytes:
+    assert not isinstance(response.body, bytes), "the client returns a streamed body"
+    body = bytearray()
+    async with aclosing(response.body) as parts:
+        async for part in parts:
+            body += part
+            if len(body) >= bytes_max:
+                break
+    return bytes(body[:bytes_max])
+
+
+def _convert_error(error: Exception) -> InternetError:
+    """Return an error with a fixed phrase, because the libraries' messages quote bytes of the response."""
+    if isinstance(error, socket.gaierror):
+        return InternetError("its host name cannot be resolved")
+    if isinstance(error, HttpClientError):
+        return InternetError("it did not send a valid HTTP response")
+    if isinstance(error, ValueError):
+        return InternetError("its URL is invalid")
+    cause: BaseException = error.__cause__ or error
+    while isinstance(cause, BaseExceptionGroup):  # one exception for each address of the host
+        cause = cause.exceptions[0]
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        reason = cause.verify_message.rstrip(".")
+        return InternetError(f"its TLS certificate is not trusted ({reason}); a private CA needs --acme-root")
+    if isinstance(cause, ssl.SSLError) or isinstance(error, trio.BrokenResourceError):
+        return InternetError("the TLS handshake failed")
+    number = cause.errno if isinstance(cause, OSError) else None
+    kind = NoRouteError if number in _NO_ROUTE_ERRORS else InternetError
+    return kind(os.strerror(number).lower() if number else "the connection failed")

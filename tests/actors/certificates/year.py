@@ -1,0 +1,75 @@
+"""Simulates months of renewals with a leader change every day, outages of the CA, and jumps of the leader's clock.
+
+python -m tests.actors.certificates.year --hosts 100 --days 365 --lifetime-hours 160
+"""
+
+from __future__ import annotations
+
+import argparse
+from functools import partial
+
+import trio
+
+from swarm.ports.network.internet import InternetError
+from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, RefusedError
+from tests.actors.certificates.harness import Harness, run_harness
+
+HOSTS_PER_DOMAIN = 60
+"""More than the CA allows in a week."""
+
+
+async def simulate_year(harness: Harness, hosts: int, days: int, lifetime_s: float) -> None:
+    """Check that every host gets a certificate, and that each one is replaced before it expires, but not much earlier."""
+    ca, random = harness.ca, harness.entropy
+    ca.lifetime_s = lifetime_s
+    outage_ends_at = 0.0
+
+    async def refuse_during_outage(resource: str) -> None:
+        if harness.now() < outage_ends_at:
+            raise RefusedError(503, "serverInternal", "The service is down for maintenance", 600.0)
+
+    async def disturb_orders(resource: str) -> None:
+        if resource not in ("directory", "renewal-info") and random.integer(1, 30) == 1:
+            if random.integer(0, 1):
+                raise InternetError("connection reset by peer")
+            harness.elect()
+
+    ca.before, ca.after = refuse_during_outage, disturb_orders
+    names = [f"h{number}.domain{number // HOSTS_PER_DOMAIN}.com" for number in range(hosts)]
+    await harness.route(*names)
+    seen: dict[str, float] = {}
+    for day in range(days):
+        await trio.sleep(random.uniform(0.0, DAY_S / 2))
+        harness.clock.skew_s = random.uniform(-200 * DAY_S, 200 * DAY_S) if random.integer(1, 20) == 1 else 0.0
+        harness.elect()
+        if random.integer(1, 10) == 1:
+            outage_ends_at = harness.now() + random.uniform(0.0, 6 * HOUR_S)
+        if day == days // 2:
+            ca.request_early_renewal()
+        await trio.sleep_until((day + 1) * DAY_S)
+        for name in names:
+            record = harness.get(name)
+            if name in seen:
+                is_replaced_in_time = record.not_after == seen[name] or record.not_before + HOUR_S < seen[name]
+                assert is_replaced_in_time and harness.now() < record.not_after, f"{name} expired on day {day}"
+            if record.chain:
+                seen[name] = record.not_after
+    assert len(seen) == hosts
+    assert len(ca.certificates) <= hosts * (days * DAY_S / (0.5 * lifetime_s) + 3)
+    print(f"{hosts} hosts, {days} days: {len(ca.certificates)} certificates, {harness.count_writes()} writes")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--hosts", type=int, default=100)
+    parser.add_argument("--days", type=int, default=365)
+    parser.add_argument("--lifetime-hours", type=float, default=64 * 24)
+    parser.add_argument("--seed", default="1")
+    options = parser.parse_args()
+    lifetime_s = options.lifetime_hours * HOUR_S
+    run_harness(partial(simulate_year, hosts=options.hosts, days=options.days, lifetime_s=lifetime_s), options.seed)
+    print("no certificate expired, and no rate limit was exceeded")
+
+
+if __name__ == "__main__":
+    main()
