@@ -23,7 +23,7 @@ from tests.actors.engine_api.users.laptops import log_in
 from tests.plan.stacks.world import declare, service
 from tests.sim.scenario_helpers import assert_no_violations
 
-ROUTE = "a.example:80,tls=off"
+ROUTE = "a.example:8000,tls=off"
 
 
 async def list_routes(world: World) -> list[str]:
