@@ -48,7 +48,7 @@ class Cluster:
 
     def set_routes(self, *hosts: str, **fields: Any) -> None:
         service = self.world.service()
-        routes = tuple([Route(host, 80, hidden_port=61000, **fields) for host in hosts])
+        routes = tuple([Route(host, 8000, hidden_port=61000, **fields) for host in hosts])
         self.world.commit(Update(evolve(service, spec=evolve(service.spec, routes=routes))))
 
     def toggle_certificate(self, host: str) -> None:
