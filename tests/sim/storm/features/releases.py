@@ -59,6 +59,9 @@ END_S = 240.0
 BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART})
 """The kinds of objects that a deploy request itself writes, and that do not affect its steps."""
 
+_build_deploy = partial(DeployStack, supports_routes=True)
+"""Builds a deploy as the current client does, which may remove the routes that the feature `routes` has added."""
+
 
 class Releases(Feature):
     name = "releases"
@@ -74,7 +77,7 @@ class Releases(Feature):
         self.world.checkers.on_event.append(self._record_event)
 
     async def after_boot(self) -> None:
-        await self.story.ask_as_admin(DeployStack(self._declaration))
+        await self.story.ask_as_admin(_build_deploy(self._declaration))
         await self._wait_for_release()
 
     def script(self, workload: Workload, script: TaskScript) -> TaskScript:
@@ -95,7 +98,7 @@ class Releases(Feature):
     async def heal(self) -> None:
         """Deploy a version that works, as an operator would after a failed release."""
         await self._wait_for_release()
-        request = DeployStack(self._draw_declaration(may_break=False))
+        request = _build_deploy(self._draw_declaration(may_break=False))
         await self.story.retry(partial(self.story.ask_as_admin, request))
         await self._wait_for_release()
 
@@ -108,14 +111,14 @@ class Releases(Feature):
     async def deploy_again(self) -> None:
         """Deploy the last file again, which retries a failed job."""
         policy = self.draw.pick(tuple(FailurePolicy))
-        await self._plan_and_send(DeployStack(self._declaration, prune=self.draw.one_in(4), on_failure=policy))
+        await self._plan_and_send(_build_deploy(self._declaration, prune=self.draw.one_in(4), on_failure=policy))
 
     async def deploy_and_vanish(self) -> None:
         """Upload a new version in two fragments, and disconnect at a random point."""
         declaration = self._draw_declaration(may_break=True)
         with trio.move_on_after(self.draw.uniform(0.0, 0.1)):
             upload = await self.story.ask_as_admin(UploadStackFragment(evolve(declaration, services=())))
-            await self.story.ask_as_admin(DeployStack(evolve(declaration, files=()), upload=upload.id))
+            await self.story.ask_as_admin(_build_deploy(evolve(declaration, files=()), upload=upload.id))
 
     async def roll_back(self) -> None:
         numbers = [view.release.number for view in await self.story.ask(ListReleases(STACK))]
@@ -160,7 +163,7 @@ class Releases(Feature):
         try:
             with trio.move_on_after(10.0), suppress(SwarmError):
                 self._declaration = self._draw_declaration(may_break=True)
-                await self.story.ask_as_admin(DeployStack(self._declaration, on_failure=FailurePolicy.ROLLBACK))
+                await self.story.ask_as_admin(_build_deploy(self._declaration, on_failure=FailurePolicy.ROLLBACK))
                 await is_due.wait()
         finally:
             self.world.checkers.on_event.remove(count_commit)
