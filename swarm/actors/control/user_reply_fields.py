@@ -73,7 +73,9 @@ from swarm.plan import rebalance
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.cluster_events import ClusterEvent, EventSubject
 from swarm.plan.doctor.facts import Finding
+from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
+from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.what_if.results import (
     PredictedFailover,
@@ -114,6 +116,7 @@ from swarm.wire.messages.stacks import (
     StackUpload,
     StepProgress,
 )
+from swarm.wire.messages.traffic import AccessLogPage, TrafficReport
 from swarm.wire.messages.users import CreatedAccessToken, CredentialView, UserCertificate, UserView
 from swarm.wire.messages.volumes import DirectoryView, VolumeView
 
@@ -591,6 +594,13 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         problem=filter_text,
     ),
     EventBatch: _build_field_rules("missed index number", events=_filter_events),
+    TrafficReport: _build_field_rules("routes silent_nodes"),
+    RouteTraffic: _build_field_rules(
+        "host path requests_per_s client_errors_per_s server_errors_per_s median_ms p99_ms"
+    ),
+    # Every user may read the logs of every service. The access log has no query strings, headers or logins.
+    AccessLogPage: _build_field_rules("lines offsets is_incomplete silent_nodes has_all_requests"),
+    AccessLogLine: _build_field_rules("node text"),
     ReleaseSummary: _build_field_rules("release by omitted_changes"),
     # `output` is shown because every user who may read events may also read the logs of every service.
     ClusterEvent: _build_field_rules(

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from attrs import define, field, frozen
 
+from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
 from swarm.runtime import Message, Request
 
@@ -49,6 +50,13 @@ class ProxyStatus:
 @frozen
 class ReadProxyStatus(Request[ProxyStatus]):
     """A request for the status and the counters of this node's proxy."""
+
+
+@frozen
+class ReadProxyLog(Request[LogChunk]):
+    """A request for the lines that this node's proxy has logged after a position in its log."""
+
+    offset: int
 
 
 @define

@@ -23,11 +23,13 @@ from swarm.actors.ingress.messages import (
     ProxyAssignmentChanged,
     ProxyReport,
     ProxyStatus,
+    ReadProxyLog,
     ReadProxyStatus,
     RemoveProxy,
 )
 from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.backoff import Backoff, compute_backoff_delay_s
+from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState
 from swarm.plan.ingress.updates import IngressTable, IngressUpdate
 from swarm.ports.entropy import Entropy
@@ -271,6 +273,10 @@ class ProxyActor(Actor):
         )
         self.answer_in_job(turn, _add_counters, status, self._proxy)
 
+    @handles(ReadProxyLog)
+    def read_log(self, request: ReadProxyLog, turn: Turn[LogChunk]) -> None:
+        self.answer_in_job(turn, _read_log, self._proxy, request.offset)
+
 
 async def keep_proxy_running(proxy: Proxy) -> None:
     """Restart an existing proxy from its files whenever it exits. A locked manager does this, since it runs no actors."""
@@ -302,6 +308,10 @@ async def _apply_state(
 
 async def _add_counters(status: ProxyStatus, proxy: Proxy | None) -> ProxyStatus:
     return status if proxy is None else evolve(status, counters=await proxy.read_counters())
+
+
+async def _read_log(proxy: Proxy | None, offset: int) -> LogChunk:
+    return LogChunk() if proxy is None else await proxy.read_log(offset)
 
 
 def _limit_refusals(refused: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

@@ -26,6 +26,7 @@ from swarm.actors.identity.authority import record_certificate
 from swarm.actors.images.images import ImagesActor
 from swarm.actors.ingress.distributor import IngressDistributor
 from swarm.actors.ingress.messages import INGRESS_ACTOR_NAME
+from swarm.actors.ingress.traffic import TrafficCollector
 from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.actors.manager.rebalancer import Rebalancer
 from swarm.actors.manager.roles import RoleManager
@@ -100,6 +101,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
         ),
     ),
     LeaderActorDefinition("doctor", lambda manager, term: Doctor(manager), on_wire=True),
+    LeaderActorDefinition("traffic", lambda manager, term: TrafficCollector(manager), on_wire=True),
     LeaderActorDefinition("images", lambda manager, term: ImagesActor(manager), on_wire=True),
     LeaderActorDefinition("volume-moves", lambda manager, term: VolumeMoveCoordinator(manager), on_wire=True),
     LeaderActorDefinition("driver-volumes", lambda manager, term: CsiController(manager), on_wire=True),

@@ -33,6 +33,7 @@ from swarm.actors.identity.renewer import Renewer
 from swarm.actors.images.uploads import UPLOADS_ACTOR_NAME, UploadRelay
 from swarm.actors.ingress.messages import INGRESS_ACTOR_NAME, PROXY_ACTOR_NAME, ProxyReport
 from swarm.actors.ingress.node_proxy import ProxyActor, ProxyDependencies
+from swarm.actors.ingress.node_traffic import NODE_TRAFFIC_ACTOR_NAME, NodeTraffic
 from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.actors.node.host_resources import HostResources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
@@ -133,9 +134,14 @@ def _make_renewer(dependencies: NodeActorDependencies) -> Renewer:
 
 def _make_metrics(dependencies: NodeActorDependencies) -> MetricsCollector:
     images = [executor for executor in dependencies.executors.usable.values() if isinstance(executor, PullsImages)]
+    front = dependencies.front
     return MetricsCollector(
-        dependencies.node, dependencies.front.read_status, dependencies.front.get_manager_context, images
+        dependencies.node, front.read_status, front.get_manager_context, images, front.actors[PROXY_ACTOR_NAME]
     )
+
+
+def _make_node_traffic(dependencies: NodeActorDependencies) -> NodeTraffic:
+    return NodeTraffic(dependencies.node, dependencies.front.actors[PROXY_ACTOR_NAME])
 
 
 def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
@@ -252,6 +258,7 @@ NODE_ACTORS = (
     NodeActorEntry(PROXY_ACTOR_NAME, make_simple_opener(_make_proxy_actor)),
     # Monitoring and Docker clients can follow the startup's progress.
     NodeActorEntry("metrics", make_simple_opener(_make_metrics)),
+    NodeActorEntry(NODE_TRAFFIC_ACTOR_NAME, make_simple_opener(_make_node_traffic), on_wire=True),
     NodeActorEntry("web", _prepare_web_actor),
     NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
     NodeActorEntry("disks", make_simple_opener(_make_disk_monitor)),

@@ -16,9 +16,10 @@ import trio
 from attrs import frozen
 
 from swarm.actors.context import ManagerContext, NodeContext
+from swarm.actors.ingress.messages import ProxyStatus, ReadProxyStatus
 from swarm.actors.meters import EVENT_LOOP_DELAY_BUCKETS_S, Histogram
 from swarm.actors.store.messages import WatchStore
-from swarm.actors.web import families
+from swarm.actors.web import families, ingress_families
 from swarm.actors.web.exposition import (
     OPENMETRICS_CONTENT_TYPE,
     PLAIN_TEXT_CONTENT_TYPE,
@@ -49,6 +50,8 @@ STORE_WATCH_WINDOW = 1024
 RETRY_DELAY_S = 1.0
 INITIAL_COUNT_TIMEOUT_S = 5.0
 """Seconds that a request waits for the initial task count."""
+PROXY_TIMEOUT_S = 3.0
+"""Seconds that a request waits for the proxy's counters."""
 COLLECT_TIMEOUT_S = 9.0
 """Seconds to wait for the metrics. Prometheus times out after 10 seconds."""
 MONITORING_FILE_TYPES = {"alerts.yml": "application/yaml", "dashboard.json": JSON_CONTENT_TYPE}
@@ -71,16 +74,19 @@ class MetricsCollector(Actor):
         read_status: Callable[[], Awaitable[NodeStatusView]],
         find_manager: Callable[[], ManagerContext | None],
         images: Sequence[PullsImages] = (),
+        proxy: Ref | None = None,
     ) -> None:
         """Create the collector.
 
         `read_status` returns what `swarm status` shows. `find_manager` returns the node's manager context, or None on a
-        worker or a manager that is still starting. `images` are the node's executors that pull images.
+        worker or a manager that is still starting. `images` are the node's executors that pull images, and `proxy` is
+        the node's `proxy` actor.
         """
         self._node = node
         self._read_status = read_status
         self._find_manager = find_manager
         self._images = images
+        self._proxy = proxy
         self._delay = Histogram(EVENT_LOOP_DELAY_BUCKETS_S)
         self._last_request_at = 0.0
         self._is_measuring_loop_delay = False
@@ -110,6 +116,13 @@ class MetricsCollector(Actor):
         if self._images:
             pulled = sum(counts.images_pulled for counts in self._images)
             collected += families.collect_image_metrics(pulled, sum(counts.pulls_failed for counts in self._images))
+        if self._proxy is not None:
+            # A proxy that does not respond must not cost the node its other metrics.
+            try:
+                proxy_status = await self._proxy.ask(ReadProxyStatus(), timeout_s=PROXY_TIMEOUT_S)
+            except SwarmError:
+                proxy_status = ProxyStatus(is_wanted=True)
+            collected += ingress_families.collect_proxy_metrics(proxy_status)
         manager = self._find_manager()
         if manager is not None:
             collected += families.collect_manager_metrics(status, node.meters, usage)
@@ -119,6 +132,7 @@ class MetricsCollector(Actor):
             collected += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
             collected += families.collect_usage_metrics(manager.view(), manager.usages)
             collected += families.collect_volume_metrics(manager.view(), manager.clock.now())
+            collected += ingress_families.collect_certificate_metrics(manager.view())
         return tuple(collected)
 
     def _measure_queues(self) -> Mapping[str, int]:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import trio
 
+from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
 from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, render_map
@@ -26,6 +27,7 @@ from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCount
 from swarm.ports import threads
 from swarm.ports.ingress import proxy_process
 from swarm.ports.ingress.location import create_proxy_directory, find_proxy_directory
+from swarm.ports.ingress.log_reader import read_log_chunk
 from swarm.ports.ingress.proxy import ProxyError
 from swarm.ports.ingress.proxy_files import ProxyFiles
 from swarm.ports.ingress.proxy_process import ProxyProcess
@@ -117,6 +119,14 @@ class HAProxy:
         except ProxyError:
             return ()
         return await threads.run_sync(parse_counters, table, self._map.entries)
+
+    async def read_log(self, offset: int) -> LogChunk:
+        """Return the newest lines of the log that follow `offset`, or nothing if the log cannot be read."""
+        try:
+            return await threads.run_sync(read_log_chunk, self._state_dir / PROXY_LOG_NAME, offset)
+        except OSError as error:
+            log.warning("cannot read the proxy's log: %s", error)
+            return LogChunk(end_offset=offset)
 
     def is_binary_replaced(self) -> bool:
         """Return True if the running process's binary has been upgraded or removed."""

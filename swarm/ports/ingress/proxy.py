@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
 
 
@@ -35,6 +36,9 @@ class Proxy(Protocol):
 
     def is_binary_replaced(self) -> bool:
         """Return True if the proxy's program has been upgraded since it started. The next `apply` reloads it."""
+
+    async def read_log(self, offset: int) -> LogChunk:
+        """Return the newest lines of the access log that follow the position `offset`."""
 
     async def stop(self) -> None:
         """Stop the proxy, if it is running, and remove its files."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 import trio
 from attrs import define, evolve, field
 
+from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
 from swarm.ports.ingress.proxy import ProxyError
 
@@ -23,6 +24,8 @@ class MemoryProxy:
     refused: dict[str, str] = field(factory=dict)
     """The reason why the proxy refuses a host's certificate, by host."""
     counters: tuple[RouteCounters, ...] = ()
+    log: bytes = b""
+    """The content of the access log."""
     work_s: float = 0.0
     """Virtual seconds that a change takes."""
     has_new_binary: bool = False
@@ -69,6 +72,10 @@ class MemoryProxy:
     async def read_counters(self) -> tuple[RouteCounters, ...]:
         await trio.lowlevel.checkpoint()
         return self.counters if self.is_running else ()
+
+    async def read_log(self, offset: int) -> LogChunk:
+        await trio.lowlevel.checkpoint()
+        return LogChunk(self.log[offset:], len(self.log))
 
     def is_binary_replaced(self) -> bool:
         return self.is_running and self.has_new_binary

@@ -82,6 +82,7 @@ class SimProxy:
     apply = make_revocable_method(MemoryProxy.apply)
     wait_for_exit = make_revocable_method(MemoryProxy.wait_for_exit)
     read_counters = make_revocable_method(MemoryProxy.read_counters)
+    read_log = make_revocable_method(MemoryProxy.read_log)
     stop = make_revocable_method(MemoryProxy.stop)
 
     def __init__(self, machine: SimMachine, life: DaemonIncarnation) -> None:

@@ -215,6 +215,7 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     control.task.list docker.connect doctor.examine drills.report examiner.examine files.get files.list files.read
     images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
     people.token.exchange
+    traffic.get traffic.logs
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
     routes.list routes.progress
     stacks.history stacks.progress stacks.upload
@@ -242,6 +243,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     volumes.set_aside
     ingress.confirm ingress.follow
     one-off.create one-off.lease
+    traffic.node.counters traffic.node.logs
 """.split())  # noqa: SIM905  # fmt: skip
 """The tags of messages between daemons. Such a message is audited only if it is denied because of the sender's role."""
 
