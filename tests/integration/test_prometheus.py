@@ -21,9 +21,11 @@ from tests.conftest import TESTDATA
 FILES = Path(__file__).parents[2] / "swarm/actors/web/files"
 PATIENCE_S = 120
 QUIET = frozenset(
-    ("Tasks missing", "Entries that managers miss", "Age of the newest copy", "Copies missing", "Volumes blocked")
+    {"Tasks missing", "Entries that managers miss", "Age of the newest copy", "Copies missing", "Volumes blocked"}
+    | {"Requests", "Server errors (5xx)", "Client errors (4xx)", "Latency, 99 %"}
+    | {"Host certificates expire in", "Proxies running"}
 )
-"""The panels that are empty for a healthy cluster with one manager and no volumes. Their queries must still be valid."""
+"""The panels that are empty for a healthy cluster with one manager, no volumes and no routes. Their queries must be valid."""
 CONFIG = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: ["%s"]
