@@ -80,6 +80,8 @@ class ServiceRow:
     changed_at: float
     stack: str = ""
     """The name of the service's stack, or empty if it has none."""
+    routes: int = 0
+    """The number of the service's routes."""
 
 
 @frozen
@@ -185,6 +187,7 @@ def build_service_row(view: ServiceView, *, is_failing: bool = False) -> Service
         ports=format_ports(service.spec),
         changed_at=service.updated_at or service.created_at,
         stack=service.spec.labels.get(STACK_LABEL, ""),
+        routes=len(service.spec.routes),
     )
 
 

@@ -6,6 +6,7 @@
 | `/changes` | the cluster state, then its changes; one JSON document per line |
 | `/why/ID` | the reasons for the placement of a service's tasks |
 | `/history/ID` | who changed a service, and how |
+| `/routes` | the state and the recent traffic of all routes |
 | `/output/ID` | the recent output of a service or task, then new output; one JSON document per line |
 """
 
@@ -20,6 +21,7 @@ from attrs import field, frozen
 
 from swarm.commands.ui.daemon import DaemonConnection
 from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
+from swarm.commands.ui.route_rows import build_routes_document
 from swarm.commands.ui.rows import build_changes_document, group_explanations
 from swarm.executors.base import Stream
 from swarm.http.routes import Route, Routes
@@ -39,6 +41,8 @@ from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import ExplainService, FollowLogs, ListNodes, ListRevisions, LogItem
 from swarm.wire.messages.overview import WatchCluster
+from swarm.wire.messages.routes import ListRoutes
+from swarm.wire.messages.traffic import GetTraffic
 
 T = TypeVar("T")
 
@@ -83,6 +87,7 @@ class UiRequestHandler:
                 Route("GET", "/changes", self._handle_changes),
                 Route("GET", "/why/{id}", self._handle_placement_explanation),
                 Route("GET", "/history/{id}", self._handle_history),
+                Route("GET", "/routes", self._handle_routes),
                 Route("GET", "/output/{id}", self._handle_log_stream),
             )
         )
@@ -122,6 +127,12 @@ class UiRequestHandler:
         revisions = await link.ask(ListRevisions(request.parameters["id"]), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
         nodes = await link.ask(ListNodes(), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
         return json_response(build_history_document(revisions, build_node_names([view.node for view in nodes])))
+
+    async def _handle_routes(self, request: HttpRequest) -> HandlerResult:
+        link = await self._daemon.get_link()
+        traffic = await link.ask(GetTraffic(), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        routes = await link.ask(ListRoutes(), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        return json_response(build_routes_document(routes, traffic))
 
     async def _handle_log_stream(self, request: HttpRequest) -> HandlerResult:
         return self._stream_json(

@@ -19,10 +19,12 @@ from swarm.http.server import HttpServer
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import NodeDescription, ProcessSpec, Route, ServiceSpec, TaskSpec
 from swarm.model.stacks import Release, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
+from swarm.plan.ingress.reports import RouteProblem, RouteStatus
+from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.wire.messages.control import (
     FollowLogs,
     ListNodes,
@@ -36,6 +38,8 @@ from swarm.wire.messages.control import (
 )
 from swarm.wire.messages.node import TaskLogLine
 from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary
+from swarm.wire.messages.routes import ListRoutes
+from swarm.wire.messages.traffic import GetTraffic, TrafficReport
 from tests.commands.ui.browser import Page, open_page
 
 KEY = "c0ffee"
@@ -81,6 +85,7 @@ class FakeUiDaemon:
         self._tasks = tasks
         self.readers = 0
         self.histories = 0
+        self.traffic_polls = 0
         self._send, self._receive = trio.open_memory_channel[ClusterChanges](10)
 
     async def change(self, item: ClusterChanges) -> None:
@@ -94,6 +99,13 @@ class FakeUiDaemon:
         if isinstance(request, ListRevisions):
             self.histories += 1
             return (Revision(ServiceId("s"), RevisionNumber(1), WEB.service.spec, Instant(900.0), "@anna", EVIL),)
+        if isinstance(request, GetTraffic):
+            self.traffic_polls += 1
+            return TrafficReport((RouteTraffic("shop.example.com", "/api", 120, 0, 3, 4, 80),), (EVIL,))
+        if isinstance(request, ListRoutes):
+            problem = RouteProblem("certificate", "warning", EVIL)
+            status = RouteStatus("shop.example.com", "/api", EVIL, EVIL, "degraded", "valid", Instant(1e6), port=80)
+            return (evolve(status, problems=(problem,)),)
         if isinstance(request, ListNodes):
             return (node(1),)
         return ServiceExplanation(
@@ -150,6 +162,23 @@ async def test_large_cluster_can_be_navigated_by_keyboard() -> None:
         await page.until("document.querySelector('#detail').hidden && document.activeElement.role === 'grid'")
 
 
+async def check_routes_view(daemon: FakeUiDaemon, page: Page) -> None:
+    """Check that the Routes view appears with the first route, and asks for the traffic only once it is open."""
+    assert await page.run("document.querySelector('#views [data-view=routes]').hidden")
+    spec = evolve(WEB.service.spec, routes=(Route("shop.example.com", 80, "/api"),))
+    await daemon.change(
+        ClusterChanges(services=(evolve(WEB, service=evolve(WEB.service, spec=spec)),), now=Instant(1e3))
+    )
+    await page.until("!document.querySelector('#views [data-view=routes]').hidden")
+    assert daemon.traffic_polls == 0
+    await page.press("5")
+    await page.until("document.querySelector('.space .requests')?.textContent")
+    cells = await page.run("[...document.querySelectorAll('.space .cell')].map(cell => cell.textContent)")
+    assert cells == ["shop.example.com/api", "degraded", f"{EVIL}:80", "120/s", "2.5 %", "80 ms", "valid, 11 d", EVIL]
+    await page.press("Home", "Enter")
+    await page.until(f"{IS_OPEN} === 'shop.example.com/api'")
+
+
 async def test_live_updates_phone_layout_and_stream_cleanup() -> None:
     """These checks share one browser, because starting it takes longer than all of them together."""
     daemon = FakeUiDaemon(tasks=100)
@@ -166,6 +195,7 @@ async def test_live_updates_phone_layout_and_stream_cleanup() -> None:
         await daemon.change(ClusterChanges(events=(failed, evolve(failed, id="t8", at=Instant(995.0)))))
         await page.press("4")
         await page.until("document.querySelector('.space .note')?.textContent.startsWith('2 times in 5 s: ')")
+        await check_routes_view(daemon, page)
         await page.press("1")
         await daemon.change(ClusterChanges(gone=("s",)))
         await page.until("document.querySelector('.empty').textContent === 'There are no services.'")

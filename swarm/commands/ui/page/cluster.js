@@ -13,6 +13,8 @@ export class Cluster {
   releases = new Map();
   stacks = new Map(); // derived from the services and releases, by name
   events = new Map();
+  routes = new Map(); // filled by routes.js, only while the Routes view is open
+  routesNote = ""; // the text to show if there are no rows
   #usages = new Map();
   #next = null;
   #folded = new Map(); // what happened to a slot, to the event that tells it
@@ -98,7 +100,7 @@ export class Cluster {
 }
 
 /** The address of a row within the page. Services and stacks are addressed by name, which stays the same when they are recreated. */
-export const addressOf = (view, row) => `#${view}/${view === "services" || view === "stacks" ? encodeURIComponent(row.name) : row.id}`;
+export const addressOf = (view, row) => `#${view}/${view === "services" || view === "stacks" ? encodeURIComponent(row.name) : encodeURIComponent(row.id)}`;
 
 const collator = new Intl.Collator("en", { numeric: true, sensitivity: "base" });
 

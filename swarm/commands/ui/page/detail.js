@@ -1,10 +1,10 @@
-// The details of one stack, service, task or node, beside the list; on small screens in its place.
+// The details of one stack, service, task, node or route, beside the list; on small screens in its place.
 
 import { addressOf, byText } from "./cluster.js";
 import { age, counted, el, shortId, withCommands } from "./dom.js";
 import { read } from "./feed.js";
 import { showOutput } from "./output.js";
-import { replicas, serviceState } from "./views.js";
+import { formatCertificate, replicas, serviceState } from "./views.js";
 
 const TASKS_MAX = 100;
 const WHY_MS = 3000;
@@ -43,6 +43,8 @@ export class Detail {
   show() {
     const row = this.cluster.at(this.view, this.id);
     if (!row) {
+      // Routes load after the view has opened, so a missing one may still come.
+      if (this.view === "routes" && !this.cluster.routes.size) return this.#part("head", "", this.cluster.routesNote, () => [el("p", { className: "dim" }, this.cluster.routesNote)]);
       this.title.textContent ||= "Not found";
       this.#part("head", "", "gone", () => [el("p", { className: "dim" }, "It is no longer in the cluster.")]);
       return;
@@ -108,6 +110,15 @@ export class Detail {
     });
     this.#past(row);
     this.#tasks(this.cluster.tasksWhere((task) => task.node === row.id && task.is_live), "");
+  }
+
+  routes(row) {
+    this.#part("head", "", [row.state, row.problems], () => [el("p", {}, state(row, row.state)), ...row.problems.map((text) => el("p", { className: "reason" }, ...withCommands(text)))]);
+    this.#facts({
+      Address: row.url, Service: link("services", { name: row.service_name }), Target: row.runs, Certificate: formatCertificate(row, this.cluster),
+      Requests: row.requests, "Status 5xx": row.errors, "Status 4xx": row.client_errors, Median: row.median, p99: row.p99, "Not counted": row.silent_nodes,
+    });
+    this.#link(row);
   }
 
   /** What the last failed task of a service in trouble has said. */

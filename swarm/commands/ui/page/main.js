@@ -8,6 +8,7 @@ import { el } from "./dom.js";
 import { followCluster, takeKey } from "./feed.js";
 import { Grid } from "./grid.js";
 import { Past, PERIOD_MS } from "./past.js";
+import { pollRoutes } from "./routes.js";
 import { STACK_ID_PREFIX } from "./stacks.js";
 import { rowsOf, VIEWS } from "./views.js";
 
@@ -20,7 +21,7 @@ cluster.past = new Past(cluster);
 const sorts = Object.fromEntries(NAMES.map((name) => [name, { key: name === "tasks" ? "name" : "state", down: false }])); // problems first
 sorts.events = { key: "at", down: true };
 const filter = find("#filter input");
-let view = "", grid = null, detail = null, isLoaded = false, isDue = false;
+let view = "", grid = null, detail = null, isLoaded = false, isDue = false, stopPolling = null;
 
 /** Go to an address within the page, at once. */
 function visit(hash) {
@@ -65,6 +66,8 @@ function go() {
   if (wanted !== view) {
     view = wanted;
     grid?.close();
+    stopPolling?.();
+    stopPolling = view === "routes" ? pollRoutes(cluster, draw) : null;
     const { columns, noun } = VIEWS[view];
     const text = (column, row) => column.text(row, cluster) ?? "";
     grid = new Grid(find("#list"), { view, label: `${noun[0].toUpperCase()}${noun.slice(1)}s`, columns, text, open, sort: sortBy });
@@ -88,7 +91,8 @@ function go() {
 
 function show() {
   const { noun } = VIEWS[view];
-  const empty = !isLoaded ? "" : filter.value ? `No ${noun} matches “${filter.value}”.` : `There are no ${noun}s.`;
+  let empty = !isLoaded ? "" : filter.value ? `No ${noun} matches “${filter.value}”.` : `There are no ${noun}s.`;
+  if (view === "routes" && !cluster.routes.size) empty = cluster.routesNote;
   const chosen = detail?.view === "stacks" ? STACK_ID_PREFIX + detail.id : (detail?.id ?? "");
   grid.show(rowsOf(view, cluster, filter.value, sorts[view], byText), sorts[view], chosen, empty);
   detail?.show();
@@ -104,7 +108,9 @@ function named(rows) {
 
 /** Counts beside the views, and what needs attention. */
 function summarize() {
-  const counts = { services: cluster.services.size, nodes: cluster.nodes.size, tasks: 0, events: "" };
+  const counts = { services: cluster.services.size, nodes: cluster.nodes.size, tasks: 0, events: "", routes: 0 };
+  for (const service of cluster.services.values()) counts.routes += service.routes;
+  find("#views [data-view=routes]").hidden = !counts.routes && view !== "routes";
   for (const task of cluster.tasks.values()) counts.tasks += task.is_live;
   for (const link of document.querySelectorAll("#views a")) {
     const count = counts[link.dataset.view].toLocaleString("en");

@@ -82,7 +82,25 @@ export const VIEWS = {
       { key: "note", label: "What and why", place: 3, text: eventNote },
     ],
   },
+  routes: {
+    noun: "route",
+    columns: [
+      plain("name", "Route", 1),
+      state(),
+      plain("runs", "Target", 3),
+      { key: "requests", label: "Requests", place: 4, text: (row) => row.requests, order: (row) => -row.rate },
+      { key: "errors", label: "5xx", text: (row) => row.errors, order: (row) => -row.error_share },
+      { key: "p99", label: "p99", text: (row) => row.p99, order: (row) => -row.p99_ms },
+      { key: "certificate", label: "Certificate", text: formatCertificate, order: (row) => row.expires_at },
+      plain("note", "Problem"),
+    ],
+  },
 };
+
+/** Return the state of a route's certificate and the time that it has left: `valid, 61 d`. */
+export function formatCertificate(row, cluster) {
+  return row.expires_at > cluster.now ? `${row.certificate}, ${age(row.expires_at, cluster.now)}` : row.certificate;
+}
 
 /** `18 times in 2 min: exited with code 3` */
 function eventNote({ note, times, first, at }) {
