@@ -72,7 +72,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "cert": LazyCommand("cert", "Manage the TLS certificates of routed hosts.", group="app"),
         "secret": LazyCommand("secret", "Manage secrets.", group="secret"),
         "config": LazyCommand("secret", "Manage configs.", group="config"),
-        "route": LazyCommand("route", "List the host names under which services are served.", group="app"),
+        "route": LazyCommand("route", "Show the routes to services, and their access log.", group="app"),
         "network": LazyCommand("network", "Manage networks.", group="app"),
         "volume": LazyCommand("volume", "Manage volumes on the nodes' disks or from storage drivers.", group="app"),
         "image": LazyCommand("image", "Manage images that nodes share without a registry.", group="app"),

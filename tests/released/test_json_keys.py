@@ -81,6 +81,7 @@ log
 network create x
 network inspect x
 network ls
+route logs
 route ls
 network rm x
 node activate x
