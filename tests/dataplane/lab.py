@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -121,6 +122,11 @@ class Lab:
         )
         assert done.returncode == 0, done.stderr
 
+    def restart_all(self) -> None:
+        """Start all daemons after they have been stopped. They start together, because none is ready without a quorum."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self.start, self.on))
+
     def start_beside(self, other: str, name: str) -> None:
         """Start a worker on the same host as node `other`."""
         machine, directory = self.on[other], self.cluster.directory / name
@@ -172,6 +178,17 @@ class Lab:
     def mend(self, name: str) -> None:
         """Reconnect the node's host to the network."""
         self.client.run("ip", "link", "set", f"to{list(self.on).index(name) + 1}", "up")
+
+    def use_name_server(self, address: str) -> tuple[str, ...]:
+        """Make the daemons resolve names through the DNS server at `address`. Return a command prefix that runs a
+        program on the external client with that server.
+        """
+        config = self.cluster.directory / "resolv.conf"
+        config.write_text(f"nameserver {address}\n")
+        mount = ("mount", "--bind", str(config), "/etc/resolv.conf")
+        for prefix in self._rooms.values():
+            subprocess.run([*prefix, *mount], check=True)
+        return (*self.client.inside, "unshare", "--mount", "sh", "-c", f'{shlex.join(mount)} && exec "$@"', "sh")
 
     # --- requests ------------------------------------------------------------------------------------------------------
     def container(self, name: str, service: str) -> tuple[str, ...]:

@@ -38,7 +38,8 @@ class Machine:
 
     def __init__(self, space: str, address: str, directory: Path) -> None:
         self.inside = ("nsenter", f"--net=/run/netns/{space}")
-        self.open_socket = Space(space).open_socket
+        self.space = Space(space)
+        self.open_socket = self.space.open_socket
         self.address = address
         self.directory = directory
         self.engine = Engine({"DOCKER_HOST": f"unix://{directory}/docker.sock"})
