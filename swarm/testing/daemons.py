@@ -20,6 +20,8 @@ from typing import Any
 
 from swarm.moved import add_released_names
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.ports.ingress.location import find_proxy_directory
+from swarm.ports.ingress.proxy_process import find_processes as find_proxy_processes
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_files import list_task_file_roots
@@ -169,6 +171,15 @@ def _remove_task_files(directory: Path) -> None:
                 shutil.rmtree(root / node_id, ignore_errors=True)
 
 
+def _remove_proxies(directory: Path) -> None:
+    """Kill the proxies of the nodes under `directory`, and delete their in-memory files. Neither mentions the directory."""
+    for file in directory.glob(f"*/{NODE_FILE}"):
+        proxy_directory = find_proxy_directory(file.parent, os.environ.get("XDG_RUNTIME_DIR", ""))
+        if proxy_directory is not None:
+            _kill_processes([process.id.pid for process in find_proxy_processes(proxy_directory)])
+            shutil.rmtree(proxy_directory, ignore_errors=True)
+
+
 @contextmanager
 def local_cluster() -> Iterator[LocalCluster]:
     """Yield an empty cluster in a temporary directory. On exit, kill every process started in it and delete its files."""
@@ -181,6 +192,7 @@ def local_cluster() -> Iterator[LocalCluster]:
             lambda: not _kill_processes(cluster.task_pids()), f"all processes started in {directory} have exited"
         )
         _remove_task_files(directory)
+        _remove_proxies(directory)
         shutil.rmtree(directory, ignore_errors=True)
 
 
