@@ -69,7 +69,9 @@ class ClosedPortMonitor:
             if mapping.key == port
         ]
         if targets:
-            self._probes[port] = {it: before.pop(it, None) or self._start_job(self._probe, it) for it in targets}
+            self._probes[port] = {
+                target: before.pop(target) if target in before else self._start_job(self._probe, target) for target in targets
+            }
         for target, probe in before.items():
             probe.cancel()
             self._clear(target)
