@@ -29,7 +29,7 @@ def wait_for_routes(
     """Wait until the services' routes are served, then print their problems and addresses.
 
     Exit with an error if no request can reach a service. A certificate never causes an error, even after a timeout.
-    `may_be_first` is False if the caller knows that the cluster had routes before, so the CA's terms need no mention.
+    `may_be_first` is False if the caller knows that the cluster had HTTPS routes before, so the CA's terms are not repeated.
     """
     request = WatchRoutes(
         tuple([service.id for service in services]), wait.patience_s if wait.timeout_s is None else 0.0

@@ -241,7 +241,7 @@ def _report_and_wait(
     if not wait.detach:
         wait_for_service(context, result.service, wait)
     if result.service.spec.routes or had_routes:
-        wait_for_routes(context, [result.service], wait, may_be_first=not had_routes)
+        wait_for_routes(context, [result.service], wait)
 
 
 def _print_route_changes(context: Context, old_routes: Sequence[Route], new_routes: Sequence[Route]) -> bool:

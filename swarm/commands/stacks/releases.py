@@ -170,7 +170,8 @@ def _wait_for_stack_routes(
         if service.spec.labels.get(STACK_LABEL) == name and (service.spec.routes or service.id in had_routes)
     ]
     if routed:
-        wait_for_routes(context, routed, wait, may_be_first=not had_routes)
+        had_tls = any(route.has_tls for service in services_before for route in service.spec.routes)
+        wait_for_routes(context, routed, wait, may_be_first=not had_tls)
 
 
 def _wait_for_services(
