@@ -20,7 +20,7 @@ class CertificateAction(StrEnum):
     """An admin has set a custom certificate."""
     REMOVE = "remove"
     FAIL = "fail"
-    """The host cannot get its first or its next certificate. Further attempts that fail alike are not reported."""
+    """The host cannot get its first or its next certificate. Retries are not reported."""
 
 
 def describe_certificate_change(
@@ -40,6 +40,9 @@ def describe_certificate_change(
             CertificateAction.RENEW if before and old_chain and not before.is_custom else CertificateAction.ISSUE,
             text,
         )
-    # The text changes with each attempt, since it names the time of the next one.
-    is_new_problem = before is None or not before.problem or before.problem_kind is not after.problem_kind
+    # The text changes with each attempt, since it names the time of the next one. Once orders have failed, so may the
+    # kind, because the results of the leader's checks alternate with those of the CA.
+    is_new_problem = (
+        before is None or not before.problem or (before.problem_kind is not after.problem_kind and not before.failures)
+    )
     return (CertificateAction.FAIL, after.problem) if after.problem and is_new_problem else None
