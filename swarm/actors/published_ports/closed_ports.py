@@ -70,7 +70,8 @@ class ClosedPortMonitor:
         ]
         if targets:
             self._probes[port] = {
-                target: before.pop(target) if target in before else self._start_job(self._probe, target) for target in targets
+                target: before.pop(target) if target in before else self._start_job(self._probe, target)
+                for target in targets
             }
         for target, probe in before.items():
             probe.cancel()
