@@ -65,7 +65,7 @@ def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[Certif
     """
     record, certificate = view.certificates.get(host), view.certificates.find_covering(host)
     if certificate is None:
-        problem = _explain_missing_certificate(host, record)
+        problem = _explain_missing_certificate(host, record, now)
         return CertificateState.PENDING if problem.severity == Severity.PENDING else CertificateState.MISSING, [problem]
     is_expiring = now >= get_expiring_time(certificate)
     texts = [describe_expiry(certificate, now)] if is_expiring or is_renewal_failing(certificate) else []
@@ -78,7 +78,7 @@ def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[Certif
     return CertificateState.EXPIRED if now >= certificate.not_after else state, problems
 
 
-def _explain_missing_certificate(host: str, record: HostCertificate | None) -> RouteProblem:
+def _explain_missing_certificate(host: str, record: HostCertificate | None, now: Instant) -> RouteProblem:
     if host.startswith("*."):
         text = (
             f"{host} has no certificate, and a wildcard cannot get one automatically: "
@@ -91,7 +91,8 @@ def _explain_missing_certificate(host: str, record: HostCertificate | None) -> R
         return RouteProblem(ProblemKind.NO_DNS, Severity.NOTE, record.problem)
     # The leader's own check can fail wrongly behind NAT, so the first order may succeed in spite of the problem.
     is_first_order = record.order is not None and not record.failures
-    text = record.problem if host in record.problem else f"{host} has no certificate: {record.problem}"
+    cause = _describe_cause(record, now)
+    text = cause if host in cause else f"{host} has no certificate: {cause}"
     return RouteProblem(ProblemKind.CERTIFICATE, Severity.PENDING if is_first_order else Severity.WARNING, text)
 
 
@@ -103,8 +104,20 @@ def describe_expiry(certificate: HostCertificate, now: Instant) -> str:
     if certificate.is_custom:
         return f"{text}; it is not renewed automatically: replace it with `swarm cert set`"
     if is_renewal_failing(certificate):
-        return f"{text}; renewal has failed since {_format_past_time(certificate.failing_since, now)}: {certificate.problem}"
+        since = _format_past_time(certificate.failing_since, now)
+        return f"{text}; renewal has failed since {since}: {_describe_cause(certificate, now)}"
     return f"{text}; it has not been renewed yet"
+
+
+def _describe_cause(record: HostCertificate, now: Instant) -> str:
+    """Return the record's problem, and the time of the next order unless a passing check would start it earlier."""
+    if record.awaits_check or record.next_attempt_at <= now:
+        return record.problem
+    moment, is_today = (
+        datetime.fromtimestamp(record.next_attempt_at, UTC),
+        record.next_attempt_at // _DAY_S == now // _DAY_S,
+    )
+    return f"{record.problem}; next attempt at {moment.strftime('%H:%M' if is_today else '%Y-%m-%d %H:%M')} UTC"
 
 
 def _format_past_time(instant: Instant, now: Instant) -> str:

@@ -162,7 +162,11 @@ FAILURES = (
         CertificateProblem.PORT_CLOSED, "203.0.113.5:80 does not answer", f"{HOST} has no certificate: 203.0.113.5:80 does"
     ),
     _fail_first_order(CertificateProblem.CAA, "a CAA record of example.com excludes this CA"),
-    _fail_first_order(CertificateProblem.RATE_LIMIT, "too many certificates; next attempt at 14:20"),
+    RouteFailure(
+        "rate-limit",
+        lambda world: world.put_certificate(chain="", problem="too many certificates", next_attempt_at=world.now + 2.3 * 3600),
+        f"{HOST} has no certificate: too many certificates; next attempt at 14:20 UTC",
+    ),
     _fail_first_order(CertificateProblem.FRONT_PROXY, "a proxy in front answers 526"),
     _fail_first_order(CertificateProblem.REDIRECT_LOOP, f"{HOST} redirects to itself"),
     RouteFailure(
@@ -177,8 +181,10 @@ FAILURES = (
     ),
     RouteFailure(
         "expired",
-        lambda world: world.issue_certificate(days_left=-3, problem="the CA is down", failing_since=MONDAY - 30 * DAY),
-        f"the certificate of {HOST} expired 3 days ago; renewal has failed since 2026-11-21: the CA is down",
+        lambda world: world.issue_certificate(
+            days_left=-3, problem="refused", failing_since=MONDAY - 30 * DAY, next_attempt_at=MONDAY + 4 * DAY
+        ),
+        "expired 3 days ago; renewal has failed since 2026-11-21: refused; next attempt at 2026-12-25 00:00 UTC",
     ),
     RouteFailure(
         "custom-wildcard-expires",
