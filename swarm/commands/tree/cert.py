@@ -66,7 +66,7 @@ def rm(
 def renew(
     context: Context,
     host: Annotated[str, typer.Argument(metavar="HOST", help="A routed host")],
-    detach: Annotated[bool, typer.Option("--detach", "-d", help="Do not wait for the certificate")] = False,
+    is_detached: Annotated[bool, typer.Option("--detach", "-d", help="Do not wait for the certificate")] = False,
 ) -> None:
     """Order a host's automatic certificate now.
 
@@ -74,4 +74,4 @@ def renew(
     """
     from swarm.commands import certificates
 
-    certificates.renew_certificate(context, host, detach)
+    certificates.renew_certificate(context, host, is_detached)
