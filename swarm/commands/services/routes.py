@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from attrs import evolve
 
 from swarm.commands.services.flag_values import Flags, apply_list_flags
 from swarm.model.ingress.label import apply_routes_label
-from swarm.model.ingress.syntax import get_route_address, parse_route, split_route
+from swarm.model.ingress.syntax import ACCESS_KEYS, get_route_address, parse_route, split_route
 from swarm.model.labels import ROUTES_LABEL
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.text.quote import quote_input
@@ -24,7 +26,39 @@ def apply_route_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     routes = apply_list_flags(
         flags, "route", spec.routes, parse_route, lambda route: route.address, matches_removal=_matches_route
     )
-    return evolve(spec, routes=routes)
+    return evolve(spec, routes=_keep_access_rules(spec.routes, routes, flags.get("route_rm", ())))
+
+
+def _keep_access_rules(stored: Sequence[Route], routes: Sequence[Route], removals: Sequence[str]) -> tuple[Route, ...]:
+    """Return `routes` such that no host loses its `auth` or `allow` rule by accident. Raises `ValueError`.
+
+    A rule covers the whole host, but it is written on one route. It ends only if one command removes that route and adds
+    it again without the rule.
+    """
+    by_address = {route.address: route for route in routes}
+    for key in ACCESS_KEYS:
+        protected_hosts = {route.host for route in routes if getattr(route, key)}
+        inherited: dict[str, Route] = {}
+        for old in stored:
+            if not getattr(old, key) or old.host in protected_hosts:
+                continue
+            if old.address not in by_address:
+                # The route is removed, so the host's remaining routes take over the rule.
+                inherited[old.host] = old
+            elif not any(_matches_route(text, old) for text in removals):
+                # The route is replaced, typically to change its port, and the user may have forgotten the rule.
+                raise ValueError(
+                    f"--route-add would leave {old.host} without its {key} rule: repeat {key}=... in the route, or "
+                    f"add --route-rm '{old.address}' to remove the rule"
+                )
+        routes = [_copy_rule(key, inherited.get(route.host, route), route) for route in routes]
+    return tuple(routes)
+
+
+def _copy_rule(key: str, source: Route, route: Route) -> Route:
+    if key == "auth":
+        return evolve(route, auth=source.auth, auth_number=source.auth_number)
+    return evolve(route, allow=source.allow)
 
 
 def _matches_route(text: str, route: Route) -> bool:

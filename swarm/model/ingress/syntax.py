@@ -21,6 +21,8 @@ from swarm.model.text.quote import quote_input
 
 ROUTE_KEYS = ("host", "path", "port", "protocol", "share", "auth", "allow", "redirect", "tls")
 """The keys of a route. Only `allow` may be repeated."""
+ACCESS_KEYS = ("auth", "allow")
+"""The keys that restrict access to a route's host."""
 _TLS_VALUES = {"on": True, "true": True, "yes": True, "off": False, "false": False, "no": False}
 _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 

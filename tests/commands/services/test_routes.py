@@ -25,7 +25,10 @@ WEB = build_new_spec({"name": "web", "route": ["a.example:80,auth=logins", "a.ex
             {"route_add": ["A.example/api/:82", "b.example:80"]},
             "a.example:80,auth=logins; a.example/api:82; b.example:80",
         ),
-        ({"route_rm": ["A.example."]}, "a.example/api:81"),
+        ({"route_rm": ["A.example."]}, "a.example/api:81,auth=logins"),
+        ({"route_rm": ["a.example"], "route_add": ["a.example:80"]}, "a.example/api:81; a.example:80"),
+        ({"route_add": ["a.example:82,auth=staff"]}, "a.example:82,auth=staff; a.example/api:81"),
+        ({"route_add": ["a.example:80", "a.example/api:81,auth=logins"]}, "a.example:80; a.example/api:81,auth=logins"),
         ({"route_rm": ["a.example/api:81", "a.example:80,auth=logins"]}, ""),
         ({"label_add": ["swarm.routes=b.example:80,c.example:80"]}, "b.example:80; c.example:80"),
         ({"label_add": ["swarm.routes="]}, ""),
@@ -40,6 +43,7 @@ def test_update_changes_only_the_named_routes(flags: dict[str, Any], routes: str
     ("flags", "message"),
     [
         ({"route_rm": ["a.example:81"]}, "no such entry"),
+        ({"route_add": ["a.example:82"]}, "would leave a.example without its auth rule"),
         ({"route_rm": ["https://a.example"]}, "--route-rm 'https://a.example': write HOST"),
         ({"route_add": ["b.example:80", "b.example:81"]}, "b.example is given twice"),
         ({"label_add": ["swarm.routes=b.example"]}, "label swarm.routes: route 'b.example'"),
@@ -59,3 +63,9 @@ def test_service_list_names_the_first_routes_after_the_ports() -> None:
     flags = {"name": "web", "publish": ["8080:80"], "route": ["a.example/api:80", "b:80,tls=off", "c:80", "d:80"]}
     row = format_service_row(ServiceView(Service(ServiceId("id"), build_new_spec(flags, ["serve"])), 0, 0))
     assert row[-1] == "8080:80/tcp, https://a.example/api, http://b, +2 more"
+
+
+def test_moving_a_route_to_another_path_keeps_the_rules_of_its_host() -> None:
+    protected = evolve(WEB.routes[0], auth_number=FileNumber(2), allow=("10.0.0.0/8",))
+    flags = {"route_rm": ["a.example"], "route_add": ["a.example/app:80"]}
+    assert build_updated_spec(evolve(WEB, routes=(protected,)), flags, []).routes == (evolve(protected, path="/app"),)
