@@ -114,3 +114,26 @@ def test_misplaced_routes_cause_a_warning(misplaced: str) -> None:
     stack = read_files(f"services: {{web: {{image: x, {misplaced}}}}}")
     assert list_routes(stack) == []
     assert ["x-routes" in warning for warning in stack.warnings] == [True]
+
+
+@pytest.mark.parametrize(
+    "base",
+    [
+        "[{host: a.example, port: 80, auth: logins, allow: ['::1', '::2']}]",
+        "['a.example:80,auth=logins,allow=::1,allow=::2']",
+        "'a.example:80,auth=logins,allow=::1,allow=::2'",
+    ],
+)
+@pytest.mark.parametrize(
+    ("override", "route"),
+    [
+        ("['a.example:81']", "a.example:81,auth=shop_logins,allow=::1/128,allow=::2/128"),
+        ("'a.example:81,allow=::3'", "a.example:81,auth=shop_logins,allow=::3/128"),
+        ("[{host: a.example, port: 81, auth: shared}]", "a.example:81,auth=company,allow=::1/128,allow=::2/128"),
+        ("[{host: a.example, port: 81, auth: !reset null, allow: !reset []}]", "a.example:81"),
+        ("!override ['a.example:81']", "a.example:81"),
+    ],
+)
+def test_later_file_keeps_access_rules_unless_it_resets_them(base: str, override: str, route: str) -> None:
+    files = [f"services:\n  web:\n    image: x\n    x-routes: {routes}\n{SECRETS}" for routes in (base, override)]
+    assert list_routes(read_files(*files)) == [route]

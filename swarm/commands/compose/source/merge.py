@@ -11,7 +11,7 @@ from posixpath import join
 from typing import TypeAlias
 
 from swarm.commands.compose.source.text import MergeTag, SourceText, Value
-from swarm.model.ingress.syntax import get_route_address, split_route
+from swarm.model.ingress.syntax import ACCESS_KEYS, get_route_address, split_route
 
 _LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config"})
 """The keys whose lists are replaced instead of appended to. `config` holds a network's addresses."""
@@ -50,6 +50,10 @@ def merge_values(base: Value, override: Value, key: str = "") -> Value:
             return override  # The driver changed, so the old driver's options no longer apply.
         merged = dict(base)
         for name, value in override.items():
+            if name == _ROUTES_KEY and isinstance(value, SourceText) and key not in MAPPING_OR_LIST_KEYS:
+                # A single route is merged like a list of one. A label or variable of this name is not a route.
+                merged[name] = merge_values(base.get(name), [value], name)
+                continue
             merged[name] = (
                 merge_values(base.get(name), value, name)
                 if value is not None or key not in MAPPING_OR_LIST_KEYS
@@ -104,7 +108,37 @@ def _merge_routes(base: Value, override: Value) -> list[Value]:
     """
     earlier, later = (value if isinstance(value, list) else [value] for value in (base, override))
     replaced = {_get_route_key(item) for item in later} - {None}
-    return [*(item for item in earlier if _get_route_key(item) not in replaced), *later]
+    earlier_by_key = {_get_route_key(item): item for item in earlier}
+    return [
+        *(item for item in earlier if _get_route_key(item) not in replaced),
+        *(_inherit_access_rules(earlier_by_key.get(_get_route_key(item)), item) for item in later),
+    ]
+
+
+def _inherit_access_rules(earlier: Value, later: Value) -> Value:
+    """Return the route `later` with the `auth` and `allow` of the route that it replaces, unless it has these keys itself.
+
+    A file that only changes a route's port must not leave the host unprotected.
+    """
+    old, new = _convert_route_to_mapping(earlier), _convert_route_to_mapping(later)
+    if old is None or new is None:
+        return later
+    inherited = {key: value for key, value in old.items() if key in ACCESS_KEYS and key not in new}
+    return {**new, **inherited} if inherited else later
+
+
+def _convert_route_to_mapping(route: Value) -> dict[SourceText, Value] | None:
+    """Return a route in its mapping form, or None if it is malformed. The error is reported when the route is parsed."""
+    if not isinstance(route, SourceText):
+        return route if isinstance(route, dict) else None
+    try:
+        pairs = split_route(route)
+    except ValueError:
+        return None
+    values: dict[str, list[Value]] = {}
+    for key, text in pairs:
+        values.setdefault(key, []).append(route.replace_text(text))
+    return {route.replace_text(key): items if len(items) > 1 else items[0] for key, items in values.items()}
 
 
 def _convert_to_mapping(value: Value) -> Value:
@@ -176,12 +210,10 @@ def _get_device_key(value: Value) -> _MergeKey:
 
 def _get_route_key(value: Value) -> _MergeKey:
     """Return a route's host and path."""
-    if isinstance(value, dict):
-        return (get_route_address({key: text for key, text in value.items() if isinstance(text, SourceText)}),)
-    try:
-        return (get_route_address(dict(split_route(value))),) if isinstance(value, SourceText) else None
-    except ValueError:
-        return None  # Invalid; reported later, when the value is parsed.
+    route = _convert_route_to_mapping(value)
+    if route is None:
+        return None
+    return (get_route_address({key: text for key, text in route.items() if isinstance(text, SourceText)}),)
 
 
 def _get_tmpfs_key(value: Value) -> _MergeKey:
