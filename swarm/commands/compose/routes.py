@@ -10,7 +10,14 @@ from attrs import evolve
 from swarm.commands.compose.scope import ComposeScope
 from swarm.commands.compose.values import ComposeSection, ComposeValue
 from swarm.model.ingress.label import split_routes_label
-from swarm.model.ingress.syntax import ROUTE_KEYS, build_route, format_route, list_route_options, parse_route
+from swarm.model.ingress.syntax import (
+    ACCESS_KEYS,
+    ROUTE_KEYS,
+    build_route,
+    format_route,
+    list_route_options,
+    parse_route,
+)
 from swarm.model.labels import ROUTES_LABEL
 from swarm.model.specs import Route
 from swarm.model.states import FileKind
@@ -32,6 +39,12 @@ def _warn_about_misplaced_routes(fields: ComposeSection, deploy: ComposeSection)
         label.warn(f"a container label creates no route: move it to deploy.labels, or use {ROUTES_KEY}")
     if isinstance(deploy.place.value, dict) and (key := deploy.place.entries().get(ROUTES_KEY)) is not None:
         key.warn(f"ignored: {ROUTES_KEY} belongs directly under the service, not under deploy")
+    # Unknown extension keys are otherwise skipped in silence.
+    for name, value in fields.place.entries().items() if isinstance(fields.place.value, dict) else ():
+        if name.lower() in ("x-route", ROUTES_KEY) and name != ROUTES_KEY:
+            value.warn(f"ignored: did you mean {ROUTES_KEY}?")
+        elif name.startswith("x-") and name[2:] in ACCESS_KEYS and ROUTES_KEY in fields:
+            value.warn(f"ignored: {name[2:]} belongs in an item of {ROUTES_KEY}")
 
 
 def _parse_item(item: ComposeValue, scope: ComposeScope) -> Route | None:
@@ -48,6 +61,9 @@ def _parse_item(item: ComposeValue, scope: ComposeScope) -> Route | None:
 def _parse_mapping(item: ComposeValue) -> Route | None:
     known_problems = len(item.findings.problems)
     item.fields(ROUTE_SECTION)
+    for key, element in item.entries().items():
+        if key.startswith("x-") and key[2:] in ROUTE_KEYS:
+            element.refuse(f"write {key[2:]} without the prefix x-")
     # A key without a value is passed on as empty text and refused, so that `auth:` never silently protects nothing.
     pairs = [
         (key, value.text())

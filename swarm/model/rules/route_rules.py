@@ -21,6 +21,10 @@ def find_routes_problems(spec: ServiceSpec) -> Iterator[str]:
     if ROUTES_LABEL in spec.labels:
         # Every current client converts the label to routes. Storing it would silently serve nothing.
         yield f"the label {ROUTES_LABEL} was sent by a client or node that does not support routes: upgrade it"
+    for label in spec.labels if spec.routes else ():
+        # Traefik has a label for each setting. Ignoring `swarm.routes.auth` would leave the host unprotected.
+        if label.startswith(f"{ROUTES_LABEL}."):
+            yield f"the label {quote_input(label)} has no effect: put the setting in the route, as in HOST:PORT,auth=SECRET"
     if spec.routes and isinstance(spec.mode, ReplicatedJob | GlobalJob):
         yield "jobs cannot have routes: use mode replicated or global"
     for route in spec.routes:

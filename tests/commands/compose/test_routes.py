@@ -83,6 +83,7 @@ def test_later_file_replaces_the_route_with_the_same_host_and_path(override: str
         ("a.example:81", "route 'a.example' is given twice"),
         ("{host: a.example, path: /b, port: 80, tls: off}", "differ in tls"),
         ("{host: b.example, prot: 80}", "unknown key; did you mean"),
+        ("{host: b.example, port: 80, x-auth: logins}", "write auth without the prefix x-"),
         ("{host: [b.example], port: 80}", "expected a single value"),
         ("{host: b.example, port: 80, auth: nobody}", "secret nobody is not declared"),
         ("{host: b.example, port: 80, auth: '${UNSET}'}", "auth is empty"),
@@ -108,7 +109,8 @@ def test_deploy_label_becomes_routes_and_is_not_stored() -> None:
 
 
 @pytest.mark.parametrize(
-    "misplaced", ["labels: {swarm.routes: 'a.example:80'}", "deploy: {x-routes: ['a.example:80']}"]
+    "misplaced",
+    ["labels: {swarm.routes: 'a.example:80'}", "deploy: {x-routes: ['a.example:80']}", "x-route: 'a.example:80'"],
 )
 def test_misplaced_routes_cause_a_warning(misplaced: str) -> None:
     stack = read_files(f"services: {{web: {{image: x, {misplaced}}}}}")
@@ -137,3 +139,9 @@ def test_misplaced_routes_cause_a_warning(misplaced: str) -> None:
 def test_later_file_keeps_access_rules_unless_it_resets_them(base: str, override: str, route: str) -> None:
     files = [f"services:\n  web:\n    image: x\n    x-routes: {routes}\n{SECRETS}" for routes in (base, override)]
     assert list_routes(read_files(*files)) == [route]
+
+
+def test_access_rule_next_to_the_routes_causes_a_warning() -> None:
+    assert read_files("services: {web: {image: x, x-auth: logins}}").warnings == ()
+    (warning,) = read_files("services: {web: {image: x, x-auth: logins, x-routes: 'a.example:80'}}").warnings
+    assert "services.web.x-auth: ignored: auth belongs in an item of x-routes" in warning

@@ -132,6 +132,7 @@ def test_invalid_route_is_refused_with_the_reason(text: str, message: str) -> No
         (make_spec("a.example:80,auth=a/b"), "secret name 'a/b' is not allowed"),
         (evolve(make_spec("a.example:80"), mode=ReplicatedJob()), "jobs cannot have routes"),
         (evolve(BARE, labels={"swarm.routes": "a.example:80"}), "does not support routes"),
+        (evolve(make_spec("a.example:80"), labels={"swarm.routes.auth": "logins"}), "has no effect"),
         (evolve(BARE, routes=(Route("A.example", 80),)), "lowercase"),
         (evolve(BARE, routes=(Route("a.example", 80, "/api/"),)), "segment"),
         (evolve(BARE, routes=(Route("a.example", 80, share=-1),)), "between 1 and 99"),
