@@ -13,7 +13,7 @@ from swarm.model.rules.ingress_settings import PEM_CERTIFICATE_PATTERN, find_ing
 from swarm.model.specs import IngressSettings
 from swarm.model.text.quote import quote_input
 
-RESET_WORDS = ("default", "none", "")
+RESET_WORDS = ("default", "none")
 """The flag values that restore a setting's default."""
 _DEFAULTS = IngressSettings()
 _MANAGER_CONTROLLED_KEYS = ("node.id", "node.role")
@@ -22,6 +22,7 @@ _MANAGER_CONTROLLED_KEYS = ("node.id", "node.role")
 
 def parse_ingress_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
     """Return the new values of the `IngressSettings` fields that the flags change. Raises `ValueError`."""
+    _refuse_empty_values(flags)
     changes: dict[str, Any] = {}
     if (url := flags.get("acme_url")) is not None:
         # `none` is not accepted here, because it reads as "no CA" and would select a public one.
@@ -40,6 +41,14 @@ def parse_ingress_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
     if problems := [*find_ingress_settings_problems(IngressSettings(**changes))]:
         raise ValueError("; ".join(problems))
     return changes
+
+
+def _refuse_empty_values(flags: Mapping[str, Any]) -> None:
+    """Raise `ValueError` if a flag is empty. `--ingress-constraint "$UNSET"` must not send every node the private keys."""
+    for name in ("acme_root", "trusted_proxies", "ingress_constraint"):
+        values = flags.get(name)
+        if any(not text.replace(",", "").strip() for text in ([values] if isinstance(values, str) else values or ())):
+            raise ValueError(f"--{name.replace('_', '-')} is empty: write none to clear the setting")
 
 
 def _drop_reset_word(values: Sequence[str]) -> Sequence[str]:
