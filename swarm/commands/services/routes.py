@@ -19,8 +19,8 @@ def apply_route_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 
     `spec` already has the result of the label flags. If they set `swarm.routes`, that label replaces all routes.
     """
-    if ROUTES_LABEL in spec.labels:
-        spec = apply_routes_label(spec, spec.labels)
+    if any(text.partition("=")[0] == ROUTES_LABEL for key in ("label", "label_add") for text in flags.get(key, ())):
+        spec = apply_routes_label(evolve(spec, labels={}), spec.labels)
     if not flags.keys() & {"route", "route_add", "route_rm"}:
         return spec
     routes = apply_list_flags(

@@ -2,6 +2,9 @@
 
 The label is never stored. It is converted to routes wherever a spec is written, and derived from the routes whenever a
 Docker client reads one, so the two cannot disagree.
+
+A release without routes may have stored a label of this name. It remains an ordinary label until a user sets it, so that
+an unrelated update neither fails nor exposes the service.
 """
 
 from __future__ import annotations
@@ -49,10 +52,13 @@ def apply_routes_label(spec: ServiceSpec, labels: Labels) -> ServiceSpec:
     This is the inverse of `add_routes_label`. Without the label, the service has no routes. A route whose text is
     unchanged keeps the fields that the leader assigned. Raises `ValueError`.
     """
+    other_labels = {key: value for key, value in labels.items() if key != ROUTES_LABEL}
+    if labels.get(ROUTES_LABEL) == add_routes_label(spec).get(ROUTES_LABEL):
+        return evolve(spec, labels=other_labels if spec.routes else labels)
     current = {format_route(route): route for route in spec.routes}
     try:
         texts = split_routes_label(labels.get(ROUTES_LABEL, ""))
         routes = tuple([current.get(text) or parse_route(text) for text in texts])
     except ValueError as error:
         raise ValueError(f"label {ROUTES_LABEL}: {error}") from None
-    return evolve(spec, labels={key: value for key, value in labels.items() if key != ROUTES_LABEL}, routes=routes)
+    return evolve(spec, labels=other_labels, routes=routes)

@@ -69,3 +69,12 @@ def test_moving_a_route_to_another_path_keeps_the_rules_of_its_host() -> None:
     protected = evolve(WEB.routes[0], auth_number=FileNumber(2), allow=("10.0.0.0/8",))
     flags = {"route_rm": ["a.example"], "route_add": ["a.example/app:80"]}
     assert build_updated_spec(evolve(WEB, routes=(protected,)), flags, []).routes == (evolve(protected, path="/app"),)
+
+
+@pytest.mark.parametrize("value", ["a.example:80", "/api, /admin"])
+def test_label_stored_by_an_earlier_release_stays_a_label(value: str) -> None:
+    stored = evolve(WEB, routes=(), labels={"swarm.routes": value})
+    updated = build_updated_spec(stored, {"label_add": ["team=shop"]}, [])
+    assert (updated.labels, updated.routes) == ({"swarm.routes": value, "team": "shop"}, ())
+    converted = build_updated_spec(stored, {"label_add": ["swarm.routes=a.example:80"]}, [])
+    assert (converted.labels, [route.host for route in converted.routes]) == ({}, ["a.example"])

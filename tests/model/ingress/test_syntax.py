@@ -267,3 +267,17 @@ def test_hidden_port_and_order_are_not_changes() -> None:
 )
 def test_history_describes_route_changes(before: str, after: str, changes: list[str]) -> None:
     assert describe_spec_changes(make_spec(*before.split()), make_spec(*after.split())) == changes
+
+
+@pytest.mark.parametrize("value", ["a.example:80", "/api, /admin"])
+def test_unchanged_label_of_an_earlier_release_creates_no_route(value: str) -> None:
+    stored = evolve(BARE, labels={"swarm.routes": value})
+    assert apply_routes_label(stored, add_routes_label(stored)) == stored
+    assert find_spec_problems(stored, stored) == []
+    assert apply_routes_label(stored, {"swarm.routes": "b.example:80"}) == make_spec("b.example:80")
+
+
+def test_routes_that_exceed_the_size_of_the_label_survive_other_updates() -> None:
+    ranges = tuple(f"2001:db8::{number:x}/128" for number in range(1, RANGES_PER_ROUTE_MAX))
+    spec = evolve(BARE, routes=tuple(Route(f"h{number}.example", 80, allow=ranges) for number in range(100)))
+    assert apply_routes_label(spec, add_routes_label(spec)) == spec

@@ -44,6 +44,10 @@ ROLLBACK_PARAMETER_PREVIOUS = "previous"
 ROLLBACK_PARAMETER_NONE = "none"
 """The value of the `rollback` parameter that `docker` 29 sends with an ordinary update."""
 ROUTES_REMOVED_NOTE = f"the service's routes are removed, because it no longer has the label {ROUTES_LABEL}"
+STORED_LABEL_NOTE = (
+    f"the label {ROUTES_LABEL} was set before this cluster supported routes, and creates none: to activate it, "
+    "remove the label and add it again"
+)
 
 
 class ServiceWriteHandlers(ClusterHandlers):
@@ -126,7 +130,8 @@ class ServiceWriteHandlers(ClusterHandlers):
         written = await self._cluster.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
         # `docker stack deploy` ignores `x-routes`, so it removes routes that the file appears to have.
         removal = ROUTES_REMOVED_NOTE if service.spec.routes and not spec.routes else ""
-        return json_response({"Warnings": [*filter(None, [note, removal]), *written.warnings] or None})
+        inactive = STORED_LABEL_NOTE if ROUTES_LABEL in spec.labels else ""
+        return json_response({"Warnings": [*filter(None, [note, removal, inactive]), *written.warnings] or None})
 
     async def remove(self, request: HttpRequest) -> HandlerResult:
         """Remove a service. Its tasks are stopped asynchronously."""
