@@ -13,6 +13,7 @@ from swarm.docker_api.json_field import JsonField
 from swarm.docker_api.network_json import parse_network_spec
 from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.model.addresses.subnets import NetworkSpec
+from swarm.model.ingress.label import qualify_auth_secrets
 from swarm.model.specs import STOP_GRACE_S, ContainerSpec, Mount, Port, Replicated, ServiceSpec
 from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.model.volumes.mounts import is_local_volume, is_writable_data_mount
@@ -120,6 +121,7 @@ def _convert_service(spec: Mapping[str, Any], names: _DockerSwarmNames) -> Impor
         parsed = parse_service_spec(spec, BLANK_SERVICE_SPEC, names)
         # The counter only serves to replace existing tasks, and the new service has none.
         parsed = evolve(parsed, task=evolve(parsed.task, force_update=0))
+        parsed = qualify_auth_secrets(parsed, lambda name: name in names.files[FileKind.SECRET])
         uses = {kind: [use.name for use in parsed.task.files if use.kind is kind] for kind in FileKind}
         uses[FileKind.SECRET] += [route.auth for route in parsed.routes if route.auth]
         return ImportableService(

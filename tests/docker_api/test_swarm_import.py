@@ -191,3 +191,13 @@ def test_stopped_service_gets_a_hint_to_start_on_its_volumes_node() -> None:
     assert note.endswith(
         "`swarm svc update kv --replicas 1 --constraint-add node.hostname==NODE`, where NODE is the node that holds volume kv"
     )
+
+
+@pytest.mark.parametrize(("written", "resolved"), [("logins", "shop_logins"), ("company", "company")])
+def test_imported_route_needs_the_auth_secret_of_its_stack(written: str, resolved: str) -> None:
+    labels = {"com.docker.stack.namespace": "shop", "swarm.routes": f"a.example:80,auth={written}"}
+    spec = {"Name": "shop_web", "Labels": labels, "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
+    secrets = [{"ID": "1", "Spec": {"Name": "shop_logins"}}]
+    (found,) = convert_services(DockerSwarmState([{"ID": "2", "Spec": spec}], secrets=secrets))
+    assert isinstance(found, ImportableService)
+    assert ([route.auth for route in found.spec.routes], found.secrets) == ([resolved], (resolved,))

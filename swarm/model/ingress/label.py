@@ -10,13 +10,13 @@ an unrelated update neither fails nor exposes the service.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from attrs import evolve
 
 from swarm.model.ingress.syntax import format_route, parse_route
 from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
-from swarm.model.labels import ROUTES_LABEL
+from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
 from swarm.model.specs import Labels, Route, ServiceSpec
 
 LABEL_LENGTH_MAX = 512 << 10
@@ -62,3 +62,20 @@ def apply_routes_label(spec: ServiceSpec, labels: Labels) -> ServiceSpec:
     except ValueError as error:
         raise ValueError(f"label {ROUTES_LABEL}: {error}") from None
     return evolve(spec, labels=other_labels, routes=routes)
+
+
+def qualify_auth_secrets(spec: ServiceSpec, has_secret: Callable[[str], bool]) -> ServiceSpec:
+    """Return the spec with the stack's prefix on each new `auth` name that refers to a secret of the service's stack.
+
+    `docker stack deploy` prefixes the names of a file's secrets, but it does not know that a label refers to them.
+    """
+    stack = spec.labels.get(STACK_LABEL)
+    if not stack or not spec.routes:
+        return spec
+    routes = [
+        evolve(route, auth=name)
+        if route.auth and not route.auth_number and has_secret(name := f"{stack}_{route.auth}")
+        else route
+        for route in spec.routes
+    ]
+    return evolve(spec, routes=tuple(routes))

@@ -24,7 +24,8 @@ from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.cron.swarm_cronjob import convert_cronjob_service, convert_cronjob_update
 from swarm.model.ids import Version
-from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
+from swarm.model.ingress.label import qualify_auth_secrets
+from swarm.model.labels import ROUTES_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
@@ -141,22 +142,7 @@ class ServiceWriteHandlers(ClusterHandlers):
 
 
 def _qualify_auth_secrets(index: ObjectIndex, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the stack's prefix on each new `auth` name that refers to a secret of the service's stack.
-
-    `docker stack deploy` prefixes the names of a file's secrets, but it does not know that a label refers to them.
-    """
-    stack = spec.labels.get(STACK_LABEL)
-    if not stack or not spec.routes:
-        return spec
-    routes = [
-        evolve(route, auth=name)
-        if route.auth
-        and not route.auth_number
-        and index.view.files.get_latest(FileKind.SECRET, name := f"{stack}_{route.auth}")
-        else route
-        for route in spec.routes
-    ]
-    return evolve(spec, routes=tuple(routes))
+    return qualify_auth_secrets(spec, lambda name: index.view.files.get_latest(FileKind.SECRET, name) is not None)
 
 
 def _can_leader_restore_hidden_fields(view: StoreView) -> bool:
