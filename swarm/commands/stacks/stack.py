@@ -28,7 +28,8 @@ from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
 from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file
 from swarm.commands.stacks.stepwise import StepwiseDeploy
-from swarm.model.stacks import FailurePolicy, StackDeclaration
+from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
@@ -129,10 +130,16 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
 def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
     releases.show_plan(context, result)
     changed = {(step.kind, step.name) for step in result.steps}
-    # The `auth` secret of a route is read line by line, so a final newline is harmless.
-    logins = {route.auth for spec in declaration.services for route in spec.routes}
-    for file in declaration.files:
-        if (file.kind.value, file.name) in changed and file.name not in logins:
+    files = [file for file in declaration.files if (file.kind.value, file.name) in changed]
+    warn_about_final_newlines(declaration.services, files)
+
+
+def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[StackFile]) -> None:
+    """Warn about each single-line secret that ends with a newline, unless only routes use it: they read it by lines."""
+    logins = {route.auth for spec in services for route in spec.routes}
+    logins -= {use.name for spec in services for use in spec.task.files if use.kind is FileKind.SECRET}
+    for file in files:
+        if file.name not in logins:
             warn_about_trailing_newline(file.kind, file.name, file.data)
 
 

@@ -8,6 +8,7 @@ from attrs import evolve
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
+from swarm.commands.stacks.stack import warn_about_final_newlines
 from swarm.model.ingress.syntax import format_route
 from swarm.model.states import EndpointMode
 
@@ -145,3 +146,14 @@ def test_access_rule_next_to_the_routes_causes_a_warning() -> None:
     assert read_files("services: {web: {image: x, x-auth: logins}}").warnings == ()
     (warning,) = read_files("services: {web: {image: x, x-auth: logins, x-routes: 'a.example:80'}}").warnings
     assert "services.web.x-auth: ignored: auth belongs in an item of x-routes" in warning
+
+
+def test_only_a_mounted_auth_secret_gets_the_warning_about_a_final_newline(capsys: pytest.CaptureFixture[str]) -> None:
+    text = (
+        "services: {web: {image: x, secrets: [both], x-routes: ['a.example:80,auth=logins', 'b.example:80,auth=both']}}\n"
+        "secrets: {logins: {environment: LOGINS}, both: {environment: LOGINS}}"
+    )
+    stack = read_stack("shop", [ComposeFile("c", text, "/here")], {"LOGINS": "anna:pw\n"}, lambda path: b"")
+    warn_about_final_newlines(stack.services, stack.files)
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "secret shop_both ends with a newline" in warning
