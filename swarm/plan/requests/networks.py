@@ -310,7 +310,7 @@ def warn_about_unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator
     is_reached = bool(spec.ports) or any(route.port for route in spec.routes)
     if is_reached and networks and all(network is not None and network.is_internal for network in networks):
         names = ", ".join(use.name for use in spec.task.networks)
-        problem = "ports are not published" if spec.ports else "routes cannot reach its tasks"
+        problem = "ports are not published" if spec.ports else "routes may not reach its tasks"
         yield (
             f"the service's {problem}: the service is on internal networks only ({names}); add "
             "another network with `--network-add`"

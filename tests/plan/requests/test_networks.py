@@ -235,7 +235,7 @@ def test_publishing_ports_on_internal_only_networks_warns(world: NetworksWorld) 
     assert "ports are not published: the service is on internal networks only (vault)" in warning
     routed = evolve(inside, routes=(Route("db.example.com", 80),))
     (warning,) = network_requests.warn_about_unpublished_ports(world.store, routed)
-    assert "routes cannot reach its tasks: the service is on internal networks only (vault)" in warning
+    assert "routes may not reach its tasks: the service is on internal networks only (vault)" in warning
     assert check_spec(world.store, inside) == check_spec(world.store, evolve(both, ports=(Port(80, 80),))) == ()
 
 
