@@ -61,6 +61,24 @@ def test_docker_client_reads_and_writes_routes_as_a_label() -> None:
     run_on_cluster(story)
 
 
+def test_docker_client_cannot_open_or_take_a_protected_host() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        def build_body(name: str, route: str) -> dict[str, Any]:
+            task = {"ContainerSpec": {"Image": "nginx:1"}}
+            return {"Name": name, "Labels": {"swarm.routes": route}, "TaskTemplate": task}
+
+        protected = "a.example:80,allow=10.0.0.0/8,tls=off"
+        await docker.post("/services/create", build_body("shop_old", protected))
+        _, text = await docker.refusal("POST", "/services/create", build_body("other", ROUTE))
+        assert "already routed by service shop_old" in text
+        await docker.post("/services/create", build_body("shop_web", f"{ROUTE},share=10"))
+        await docker.delete("/services/shop_old")
+        (route,) = (await world.ask("m1", GetService("shop_web"))).service.spec.routes
+        assert route.allow == ("10.0.0.0/8",)
+
+    run_on_cluster(story)
+
+
 def test_older_client_cannot_drop_routes() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)

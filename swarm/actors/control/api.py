@@ -46,6 +46,8 @@ from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.lookup import find_node, find_service, find_task
+from swarm.plan.requests.route_inheritance import warn_about_shared_rules
+from swarm.plan.requests.routes import warn_about_routes
 from swarm.plan.requests.secrets import build_version_guards
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.what_if.service_preview import preview_service_change
@@ -103,6 +105,7 @@ def prepare_requested_spec(
     ):  # the spec was copied from another service
         restored = replace_registry_auth(requested_spec, "")
     spec, warnings = prepare_service_spec(view, restored, current_service)
+    warnings = (*warnings, *warn_about_shared_rules(view, spec))
     return spec, (*warnings, CREDENTIALS_DROPPED_WARNING) if get_registry_auth(
         requested_spec
     ) and not get_registry_auth(restored) else warnings
@@ -197,7 +200,9 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
             id, group = service_requests.rollback_service(
                 view, request.who, request.to_revision, self._get_author(turn), self._clock.now(), request.message
             )
-            return group, lambda after: api.ServiceWriteResult(find_service(after, id))
+            spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
+            warnings = (*warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
+            return group, lambda after: api.ServiceWriteResult(find_service(after, id), warnings)
 
         self._serve_write(turn, decide)
 

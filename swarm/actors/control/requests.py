@@ -20,6 +20,7 @@ from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.authorization import add_quota_guards, authorize_changes
+from swarm.plan.requests.route_inheritance import pass_on_access_rules
 from swarm.plan.requests.stack_registration import register_new_stacks
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error, set_change_authors
 from swarm.runtime.actor import Actor
@@ -125,6 +126,7 @@ class OperatorApiActor(Actor):
             group, decided = await decide(view)
             if author is not None:
                 group = register_new_stacks(view, authorize_changes(view, group, author), author, self._clock.now())
+                group, _ = pass_on_access_rules(view, group, author, self._clock.now())
                 group = add_quota_guards(view, group, author)
             check_manager_versions(view, group)
             if author is not None:

@@ -44,6 +44,7 @@ from swarm.wire.messages.control import (
     GetService,
     ListNodes,
     ListRevisions,
+    ListServices,
     ListTasks,
     RemoveService,
     RollbackService,
@@ -169,10 +170,20 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     removed = [context.ask(RemoveService(id)) for id in services]
     names_removed = [service.spec.name for service in removed]
     context.show(removed, [service.id for service in removed], lambda: output.print_lines(names_removed))
+    _note_protected_hosts(context, [route for service in removed for route in service.spec.routes])
     if not wait.detach:
         wait = wait.start_timer()
         for service in removed:
             wait_for_service(context, service, wait, is_removal=True)
+
+
+def _note_protected_hosts(context: Context, removed_routes: Sequence[Route]) -> None:
+    """Name the services that keep the `auth` and `allow` rules of removed routes in force."""
+    hosts = {route.host for route in removed_routes if route.auth or route.allow}
+    for view in context.ask(ListServices()) if hosts else ():
+        spec = view.service.spec
+        if kept := sorted({it.host for it in spec.routes if it.host in hosts and (it.auth or it.allow)}):
+            output.note(f"note: service {spec.name} keeps the `auth` and `allow` rules of {', '.join(kept)}")
 
 
 def update_service_spec(

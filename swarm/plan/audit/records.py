@@ -83,7 +83,7 @@ def record_transaction(view: StoreView, transaction: Transaction, request: Audit
         record = evolve(record, author=USER_PREFIX + affected[0].partition("/")[2])
     if all(_is_no_op(view, change) for change in transaction):
         record = evolve(record, result=AuditResult.UNCHANGED, retention=Retention.REJECTIONS)
-    elif len(revisions := [*_list_revisions(transaction)]) == 1:
+    elif len(revisions := [*_list_revisions(transaction)]) == 1 and not any(map(_is_service_removal, transaction)):
         record = evolve(record, detail="; ".join(filter(None, [f"revision {revisions[0].number}", record.detail])))
     return resolve_audit_record_names(view, record)
 
@@ -91,6 +91,10 @@ def record_transaction(view: StoreView, transaction: Transaction, request: Audit
 def find_audit_record(transaction: Transaction) -> AuditRecord | None:
     """Return the audit record of an operator's transaction, or None for any other transaction."""
     return transaction[-1].record if len(transaction) > 1 and type(transaction[-1]) is AppendAudit else None
+
+
+def _is_service_removal(change: Change) -> bool:
+    return isinstance(change, Delete) and change.kind is Kind.SERVICE
 
 
 def _list_revisions(transaction: Transaction) -> Iterator[Revision]:

@@ -2,7 +2,7 @@
 
 A rollback undoes the route changes of the failed revision. It must not undo later ones, because they may have revoked a
 login or removed a host, and a deployer can make any update fail. An automatic rollback must not be refused either, so
-it leaves a host as it is if another service has taken the route in the meantime.
+it leaves a host as it is if another service has taken the route in the meantime, or relies on its access rules.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from swarm.model.specs import Route, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.conflicts import find_conflicts
 from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
+from swarm.plan.ingress.protection import find_lost_rules
 
 
 def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
@@ -26,8 +27,8 @@ def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: 
 
 
 def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
-    """Return `spec` with the service's current routes on each host where those of `spec` would be refused, and the
-    names of those hosts.
+    """Return `spec` with the service's current routes on each host where those of `spec` would be refused, or would
+    expose another service, and the names of those hosts.
     """
     if spec.routes == service.spec.routes:
         return spec, []
@@ -35,6 +36,7 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     ownership = HostOwnership(view, restored)
     hosts = {conflict.host for conflict in find_conflicts(view, restored)}
     hosts.update(host for host in list_claimed_hosts(service.spec, spec) if ownership.find_foreign_hold(host))
+    hosts.update(rule.source.host for rule in find_lost_rules(view, service, spec.routes) if rule.dependents)
     return _keep_current_routes(spec, service.spec, hosts), sorted(hosts)
 
 

@@ -31,6 +31,7 @@ from swarm.plan.ingress.claims import record_route_claims
 from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts, strip_assigned_numbers
 from swarm.plan.ingress.hidden_ports import HIDDEN_PORT_COUNT
 from swarm.plan.ingress.ownership import HostOwnership, describe_foreign_hold, get_owning_stack, list_claimed_hosts
+from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
 from swarm.plan.ingress.sites import can_split_requests
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.requests.published_ports import list_manager_ports
@@ -153,7 +154,7 @@ def _check_manager_ports(view: StoreView, settings: IngressSettings) -> None:
 
 # --- warnings ------------------------------------------------------------------------------------------------------
 def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return warnings about the ways in which other services affect the hosts whose routes `spec` changes."""
+    """Return warnings about the hosts whose routes `spec` changes: rules that end, and the effects of other services."""
     stored = view.get_service_by_name(spec.name)
     old_routes = () if stored is None else stored.spec.routes
     if not spec.routes and not old_routes:
@@ -166,6 +167,8 @@ def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
     ownership, claimed = HostOwnership(view, service), {route.host for route in old_routes}
 
     def warn() -> Iterator[str]:
+        lost = [] if stored is None else find_lost_rules(view, stored, spec.routes)
+        yield from describe_lost_rules([rule for rule in lost if not rule.is_abandoned])
         for host, routes in routes_by_host.items():
             hold = ownership.find_foreign_hold(host) if routes and host not in claimed else None
             if hold is not None and get_owning_stack(hold.service.spec) != spec.name.casefold():
@@ -187,10 +190,7 @@ def _warn_about_host_settings(name: str, routes: list[Route], others: list[Route
         if theirs is not None and own:
             yield f"services {name} and {theirs.service_name} differ in `{key}` for {host}; clients must satisfy both"
         elif theirs is not None:
-            yield (
-                f"`{key}` of service {theirs.service_name} also protects the routes of {name} on {host}, but only "
-                "until it is removed there; set it on both services"
-            )
+            yield f"`{key}` of service {theirs.service_name} also protects the routes of {name} on {host}"
     if theirs := next((use for use in others if use.route.has_tls != routes[0].has_tls), None):
         yield f"services {name} and {theirs.service_name} differ in `tls` for {host}, which is served over HTTPS"
 

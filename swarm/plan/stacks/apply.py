@@ -6,6 +6,8 @@ authorizes the result as the release's author. A plan and a deploy therefore agr
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from attrs import evolve, field, frozen
 
 from swarm.model.canonical_form import can_keep_tasks
@@ -25,6 +27,7 @@ from swarm.plan.requests.authorization import authorize_changes, find_author
 from swarm.plan.requests.csi_volumes import create_csi_volume
 from swarm.plan.requests.networks import build_network
 from swarm.plan.requests.refusals import require_name_ownership, require_stack_ownership
+from swarm.plan.requests.route_inheritance import pass_on_access_rules
 from swarm.plan.requests.secrets import build_version_guards, create_file, update_file
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import TemplateCheck
@@ -87,8 +90,17 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     has_routes = any(spec.routes for spec in ctx.declaration.services if spec.name == step.name)
     departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
     changes = authorize_changes(view, changes, ctx.author, departing)
+    changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, _iter_intended_specs(view, ctx))
     check_manager_versions(view, changes)
-    return set_change_authors(view, changes, ctx.author, ctx.now), warnings
+    return set_change_authors(view, changes, ctx.author, ctx.now), (*warnings, *ended_rules)
+
+
+def _iter_intended_specs(view: StoreView, ctx: StepContext) -> Iterator[ServiceSpec]:
+    """Yield the specs that the release applies. A rollback also intends the services that it skips to stay as they are."""
+    changed = {step.name for step in ctx.release.steps if step.kind == "service" and step.verb is not StepVerb.WAIT}
+    yield from (spec for spec in ctx.declaration.services if spec.name in changed)
+    if ctx.release.is_restoring:
+        yield from (it.spec for it in view.stacks.list_services(ctx.release.stack) if it.spec.name not in changed)
 
 
 def _require_membership(ctx: StepContext, step: ReleaseStep, labels: Labels) -> None:

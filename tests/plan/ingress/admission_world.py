@@ -19,6 +19,7 @@ from swarm.model.users import User, UserRole
 from swarm.plan.ingress.proxy_state import Site
 from swarm.plan.ingress.sites import build_site
 from swarm.plan.requests.authorization import authorize_changes
+from swarm.plan.requests.route_inheritance import pass_on_access_rules
 from swarm.plan.requests.secrets import create_file, update_file
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import create_service, update_service
@@ -63,8 +64,12 @@ class RouteWorld(StackWorld):
             _, changes = create_service(view, spec, author, self.now, self.ids)
         else:
             changes = update_service(view, stored.id, stored.version, spec, author, self.now)
-        changes = authorize_changes(view, changes, author)
-        check_manager_versions(view, changes)
+        return self.admit(changes, by)
+
+    def admit(self, changes: Transaction, by: str = OPERATOR) -> Transaction:
+        """Check and complete a request's transaction."""
+        changes, _ = pass_on_access_rules(self.store, authorize_changes(self.store, changes, NodeId(by)), by, self.now)
+        check_manager_versions(self.store, changes)
         return changes
 
     def put(self, name: str, *routes: str, **options: Any) -> None:

@@ -1,0 +1,72 @@
+"""Finds the hosts that a change to one service would leave without their `auth` or `allow` rule. Pure.
+
+These rules cover the whole host, so a service may rely on the rule of another one, as a canary relies on its primary's.
+A rule must therefore not end merely because the service that has it leaves the host. The services that remain inherit
+it. A rule that is removed on purpose does end, with a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from attrs import evolve, frozen
+
+from swarm.model.ids import ServiceId
+from swarm.model.ingress.syntax import ACCESS_KEYS
+from swarm.model.objects import Service
+from swarm.model.specs import Route, ServiceSpec
+from swarm.model.store.view import StoreView
+
+_LISTED_HOSTS_MAX = 3
+"""The maximum number of hosts that a warning names."""
+
+
+@frozen
+class LostRule:
+    """An access rule that a host would lose although it is still routed."""
+
+    key: str
+    """Either `auth` or `allow`."""
+    source: Route
+    """The route that has the rule now."""
+    dependents: tuple[ServiceId, ...]
+    """The other services that route the host."""
+    is_abandoned: bool
+    """Whether the service leaves the host altogether, rather than removing the rule from a host that it still routes."""
+
+
+def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) -> list[LostRule]:
+    """Return the rules that hosts lose if the stored `service` gets these routes. A removed service has no routes."""
+    if not service.spec.routes or service.spec.routes == routes:
+        return []
+    lost, hosts = [], {route.host for route in routes}
+    for key in ACCESS_KEYS:
+        protected = {route.host for route in routes if getattr(route, key)}
+        sources = {it.host: it for it in service.spec.routes if getattr(it, key) and it.host not in protected}
+        for host, source in sorted(sources.items()):
+            others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
+            if (others or host in hosts) and not any(getattr(use.route, key) for use in others):
+                dependents = tuple(dict.fromkeys(use.service_id for use in others))
+                lost.append(LostRule(key, source, dependents, is_abandoned=host not in hosts))
+    return lost
+
+
+def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
+    """Return the spec with each rule set on its routes on that rule's host."""
+    sources = {(rule.key, rule.source.host): rule.source for rule in rules}
+
+    def protect(route: Route) -> Route:
+        auth, allow = sources.get(("auth", route.host), route), sources.get(("allow", route.host), route)
+        return evolve(route, auth=auth.auth, auth_number=auth.auth_number, allow=allow.allow)
+
+    return evolve(spec, routes=tuple(map(protect, spec.routes)))
+
+
+def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:
+    """Return one warning for each kind of rule that ends, naming its hosts."""
+    warnings = []
+    for key, effect in (("auth", "no login is required"), ("allow", "clients may connect from any address")):
+        if hosts := [rule.source.host for rule in rules if rule.key == key]:
+            more = f" and {len(hosts) - _LISTED_HOSTS_MAX} more" if len(hosts) > _LISTED_HOSTS_MAX else ""
+            warnings.append(f"`{key}` no longer protects {', '.join(hosts[:_LISTED_HOSTS_MAX])}{more}: {effect}")
+    return warnings

@@ -1,0 +1,95 @@
+"""Passes a host's `auth` and `allow` rules on to the services that remain when another service leaves it. Pure.
+
+See `plan/ingress/protection.py` for the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.model.changes import Change, Delete, Kind, Transaction, Update
+from swarm.model.ids import Instant, ServiceId
+from swarm.model.ingress.syntax import ACCESS_KEYS
+from swarm.model.objects import Service
+from swarm.model.specs import ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.protection import LostRule, add_rules, describe_lost_rules, find_lost_rules
+from swarm.plan.requests.routes import WARNINGS_MAX
+from swarm.plan.services.revise import revise_service
+
+
+def pass_on_access_rules(
+    view: StoreView, transaction: Transaction, author: str, now: Instant, declared: Iterable[ServiceSpec] = ()
+) -> tuple[Transaction, list[str]]:
+    """Return the transaction with a new revision of each service that inherits a rule, and warnings about the rules
+    that no service inherits.
+
+    Call this after `authorize_changes`. The author needs no right to these services, because their clients notice no
+    change. `declared` has the specs of a release; a service that it routes without a rule does not inherit that rule.
+    """
+    abandoned = [*_find_abandoned_rules(view, transaction)]
+    if not abandoned:
+        return transaction, []
+    exempt = _list_declared_without_rules(declared)
+    inherited: dict[ServiceId, list[LostRule]] = {}
+    ended = []
+    for rule in abandoned:
+        services = filter(None, map(view.service, rule.dependents))
+        heirs = [service for service in services if (service.spec.name, rule.source.host, rule.key) not in exempt]
+        for service in heirs:
+            inherited.setdefault(service.id, []).append(rule)
+        if not heirs:
+            ended.append(rule)
+    changes: list[Change] = []
+    for service in filter(None, map(view.service, inherited)):
+        rules = inherited[service.id]
+        keys = " and ".join(dict.fromkeys(f"`{rule.key}`" for rule in rules))
+        note = f"inherited {keys} from a service that no longer routes {rules[0].source.host}"
+        # The rollback target stays the same, so that `svc rollback` does not undo the inheritance.
+        spec = add_rules(service.spec, rules)
+        changes += revise_service(view, service, spec, now, author=author, note=note, keeps_previous=True)
+    return (*transaction, *changes), describe_lost_rules(ended)
+
+
+def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
+    """Return warnings about the other services that a request for `spec` puts under a rule, or makes inherit one.
+
+    A release needs no such warnings, because it gives every service the rules that its file declares.
+    """
+    stored = view.get_service_by_name(spec.name)
+    warnings = [
+        f"{rule.source.host} stays protected, because service {heir.spec.name} inherits `{rule.key}`"
+        for rule in ([] if stored is None else find_lost_rules(view, stored, spec.routes))
+        for heir in filter(None, map(view.service, rule.dependents if rule.is_abandoned else ()))
+    ]
+    for key in ACCESS_KEYS:
+        for host in sorted({route.host for route in spec.routes if getattr(route, key)}):
+            uses = view.routes.list_uses(host)
+            others = [use.service_name for use in uses if use.service_name != spec.name]
+            if others and not any(getattr(use.route, key) for use in uses):
+                warnings.append(f"`{key}` covers all of {host}, including the routes of service {others[0]}")
+    return warnings[:WARNINGS_MAX]
+
+
+def _find_abandoned_rules(view: StoreView, transaction: Transaction) -> Iterator[LostRule]:
+    for change in transaction:
+        match change:
+            case Update(object=Service() as service):
+                stored, routes = view.service(service.id), service.spec.routes
+            case Delete(kind=Kind.SERVICE):
+                stored, routes = view.service(ServiceId(change.id)), ()
+            case _:
+                continue
+        if stored is not None:
+            yield from (rule for rule in find_lost_rules(view, stored, routes) if rule.is_abandoned)
+
+
+def _list_declared_without_rules(specs: Iterable[ServiceSpec]) -> set[tuple[str, str, str]]:
+    """Return the service name, host and key of each rule that these specs omit on a host that they route."""
+    rules = [
+        ((spec.name, route.host, key), bool(getattr(route, key)))
+        for spec in specs
+        for route in spec.routes
+        for key in ACCESS_KEYS
+    ]
+    return {rule for rule, _ in rules} - {rule for rule, is_set in rules if is_set}
