@@ -17,6 +17,7 @@ from swarm.actors.networks.resolver import Resolver
 from swarm.executors.base import ExecutorContext, ExecutorUnavailable
 from swarm.executors.capabilities import SharesImages
 from swarm.executors.registry import AUTO_EXECUTOR_NAME, ExecutorRegistry, open_executors
+from swarm.model.addresses.host_port import is_loopback
 from swarm.model.ids import ClusterId, NodeId, NodeNumber
 from swarm.model.specs import DiskSpace
 from swarm.plan.alerts.delivery import WebhookResponse
@@ -36,7 +37,6 @@ from swarm.ports.network.machine_net import (
     detect_outward_address,
     get_interface_address,
     get_machine_hostname,
-    is_loopback,
 )
 from swarm.ports.network.net import DialError
 from swarm.ports.network.pings import probe_packet_sizes, probe_tcp_port

@@ -13,3 +13,8 @@ def split_address(address: str) -> tuple[str, int]:
     elif ":" in host:
         raise ValueError(f"{address!r} is not an address: an IPv6 host needs brackets, as in [fd00::5]:4242")
     return host, int(port)
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if this is a loopback address, which no other host can reach."""
+    return host.startswith("127.") or host in ("localhost", "::1")

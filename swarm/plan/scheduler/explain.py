@@ -13,6 +13,7 @@ from shlex import quote
 
 from attrs import evolve, frozen
 
+from swarm.model.addresses.host_port import is_loopback
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
@@ -24,6 +25,7 @@ from swarm.model.states import NodeState, Role, TaskOrigin, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_cores, format_size, pluralize
+from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.capacity import NodeCapacity
@@ -286,6 +288,8 @@ def _suggest_network_remedy(requirements: NodeRequirements, node: Node, host: st
 def _suggest_mesh_remedy(node: Node, spec: ServiceSpec, host: str) -> tuple[str, int]:
     if get_missing_plugin_reason(node.description, MESH_PLUGIN):
         return f"fix the reported problem on node {host}", 9
+    if MESH_PLUGIN not in node.description.plugins and is_loopback(get_node_address(node)):
+        return "a cluster on loopback addresses has no routing mesh; use `swarm up --listen` with another address", 10
     if MESH_PLUGIN not in node.description.plugins:
         return f"install nftables and iproute2 on node {host}, and run the daemon as root on Linux", 10
     if spec.routes:

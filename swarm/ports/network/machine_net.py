@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
+from swarm.model.addresses.host_port import is_loopback
 from swarm.ports.network.tools import translate_parse_errors
 from swarm.ports.storage.disk import read_bytes
 
@@ -56,11 +57,6 @@ def detect_outward_address(previous_address: str, peer_addresses: Sequence[str])
     sources = [source for host in (*hosts, _EXTERNAL_ADDRESS) for source in _iter_route_source(host) if source != host]
     candidates = [*sources, previous_address] if previous_address else [*sources, *_iter_interface_addresses()]
     return next((address for address in candidates if not is_loopback(address)), _LOOPBACK)
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if this is a loopback address, which no other host can reach."""
-    return host.startswith("127.") or host in ("localhost", "::1")
 
 
 def _iter_route_source(host: str) -> Iterator[str]:

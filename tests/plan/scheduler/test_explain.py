@@ -309,6 +309,15 @@ def test_suggested_node_includes_network_support() -> None:
     )
 
 
+def test_cluster_on_loopback_is_not_told_to_install_nftables() -> None:
+    world = World()
+    node = world.store.node(world.node("local", number=1))
+    assert node is not None
+    world.apply(Update(evolve(node, status=evolve(node.status, address="127.0.0.1"))))
+    world.service("web", image="nginx", ports=(Port(80, 8080, mode=PublishMode.INGRESS),))
+    assert "a cluster on loopback addresses has no routing mesh" in explain_task(world, add_pending_task(world)).change
+
+
 def test_node_without_routing_mesh_gets_a_reason_and_a_remedy() -> None:
     world = World()
     world.node("plain", number=1)
