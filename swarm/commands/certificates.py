@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.progress import WaitOptions
 from swarm.model.ingress.names import normalize_host
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.wire.messages.certificates import (
@@ -31,7 +32,8 @@ def list_certificates(context: Context, now: float) -> None:
         "type": lambda certificate: [_get_type(certificate)],
         "state": lambda certificate: [_get_state(certificate, now)],
     }
-    listing.show_list(context, context.ask(ListCertificates()), Listing(header, rows, lambda each: each.host, keys))
+    certificates = context.ask(ListCertificates())
+    listing.show_list(context, certificates, Listing(header, rows, lambda each: each.host, keys))
 
 
 def _get_type(certificate: CertificateView) -> str:
@@ -92,21 +94,27 @@ def remove_certificates(context: Context, hosts: Sequence[str]) -> None:
     context.show(removed, [certificate.host for certificate in removed])
 
 
-def renew_certificate(context: Context, host: str, detach: bool) -> None:
-    """Request a certificate, and wait for the outcome unless `detach` is set. Exit with 1 if the order fails."""
+def renew_certificate(context: Context, host: str, wait: WaitOptions) -> None:
+    """Request a certificate, and wait for the outcome unless the command is detached. Exit with 1 if the order fails."""
     certificate = context.ask(RenewCertificate(normalize_host(host)))
-    if not detach:
+    if not wait.detach:
         if not context.quiet:
             output.note(f"ordering a certificate for {certificate.host}")
-        certificate = _wait_for_order(context, certificate)
+        certificate = _wait_for_order(
+            context, certificate, RENEWAL_WAIT_S if wait.timeout_s is None else wait.timeout_s
+        )
     context.show(certificate, [certificate.host])
 
 
-def _wait_for_order(context: Context, certificate: CertificateView) -> CertificateView:
-    deadline, host = monotonic_seconds() + RENEWAL_WAIT_S, certificate.host
+def _wait_for_order(context: Context, certificate: CertificateView, timeout_s: float) -> CertificateView:
+    deadline, host = monotonic_seconds() + timeout_s, certificate.host
     while certificate.is_ordering:
         if monotonic_seconds() > deadline:
-            exit_with_error(f"the order for {host} is still in progress", hint="follow it with `swarm cert ls`")
+            exit_with_error(
+                f"the order for {host} is still in progress",
+                ExitCode.NOT_CONVERGED,
+                hint="follow it with `swarm cert ls`",
+            )
         sleep_blocking(POLL_INTERVAL_S)
         found = context.ask(ListCertificates((host,)))
         if not found:

@@ -11,6 +11,7 @@ from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
+    from swarm.commands.common.progress import WaitOptions
 
 app = typer.Typer(help="Manage the TLS certificates of routed hosts.", **GROUP_SETTINGS)
 
@@ -66,7 +67,7 @@ def rm(
 def renew(
     context: Context,
     host: Annotated[str, typer.Argument(metavar="HOST", help="A routed host")],
-    is_detached: Annotated[bool, typer.Option("--detach", "-d", help="Do not wait for the certificate")] = False,
+    wait: WaitOptions,
 ) -> None:
     """Order a host's automatic certificate now.
 
@@ -74,4 +75,4 @@ def renew(
     """
     from swarm.commands import certificates
 
-    certificates.renew_certificate(context, host, is_detached)
+    certificates.renew_certificate(context, host, wait)
