@@ -72,11 +72,13 @@ class AcmeClient:
         identities = [each for each in _get_list(meta, "caaIdentities") if isinstance(each, str)]
         renewal_info, terms = document.get("renewalInfo"), meta.get("termsOfService")
         self.directory = AcmeDirectory(
-            *(_require_url(document.get(name), f"{name} in its directory") for name in ("newNonce", "newAccount", "newOrder")),
+            new_nonce=_require_url(document.get("newNonce"), "new nonces"),
+            new_account=_require_url(document.get("newAccount"), "new accounts"),
+            new_order=_require_url(document.get("newOrder"), "new orders"),
             renewal_info=str(renewal_info) if _is_url(renewal_info) else "",
             terms=str(terms) if _is_url(terms, schemes=("https://", "http://", "data:")) else "",
             caa_identity=identities[0] if identities else "",
-        )  # fmt: skip
+        )
         self._directory_expires_at = trio.current_time() + DIRECTORY_TTL_S
         return self.directory
 
@@ -84,7 +86,7 @@ class AcmeClient:
         """Create an account for the key, or find the existing one. Return its URL."""
         directory = await self.fetch_directory()
         response = await self._post(key, "", directory.new_account, {"termsOfServiceAgreed": True})
-        return _require_url(response.headers.get("location"), "the account's URL")
+        return _require_url(response.headers.get("location"), "the account")
 
     async def create_order(self, account: AcmeAccount, host: str, replaces: str = "") -> str:
         """Order a certificate for the host, and return the order's URL. `replaces` is the ID of its predecessor."""
@@ -103,7 +105,7 @@ class AcmeClient:
                     raise
         if response is None:
             response = await self._post(account.key, account.url, directory.new_order, payload)
-        return _require_url(response.headers.get("location"), "the order's URL")
+        return _require_url(response.headers.get("location"), "the order")
 
     async def complete_order(self, account: AcmeAccount, order_url: str, host: str, key: str) -> bytes:
         """Take an order from whichever state it is in to its end, and return the certificate chain."""
@@ -112,12 +114,12 @@ class AcmeClient:
             response = await self._post(account.key, account.url, order_url)
             order = _parse_json(response)
             if order.get("status") == "ready":
-                finalize_url = _require_url(order.get("finalize"), "the order's finalize URL")
+                finalize_url = _require_url(order.get("finalize"), "finalizing the order")
                 response = await self._post(account.key, account.url, finalize_url, {"csr": create_host_csr(key, host)})
                 order = _parse_json(response)
             status = order.get("status")
             if status == "valid":
-                url = _require_url(order.get("certificate"), "the certificate's URL")
+                url = _require_url(order.get("certificate"), "the certificate")
                 return (await self._post(account.key, account.url, url)).body
             if status in ("pending", "invalid"):
                 response = await self._answer_challenge(account, order, is_pending=status == "pending")
@@ -144,7 +146,7 @@ class AcmeClient:
         if not challenge:
             raise AcmeError("the CA offers no HTTP-01 challenge for this host", "rejectedIdentifier", ends_order=True)
         if challenge.get("status") == "pending":
-            await self._post(account.key, account.url, _require_url(challenge.get("url"), "the challenge's URL"), {})
+            await self._post(account.key, account.url, _require_url(challenge.get("url"), "the challenge"), {})
         return response
 
     async def fetch_renewal_window(self, certificate_id: str) -> RenewalWindow | None:

@@ -253,7 +253,8 @@ class CertificateWorker:
                 await self._register_account(client)
             except AcmeError as error:
                 if client is self._get_client():
-                    await self._commit_for_step(host, kind, self._decide_failure(host, client, error))
+                    failure = self._decide_failure(host, client, error, follows_passed_check=problem is None)
+                    await self._commit_for_step(host, kind, failure)
                 return
             key = self._generate_key()
 
@@ -311,13 +312,17 @@ class CertificateWorker:
         await self._commit_for_order(host, order, lambda view, now: orders.record_order_url(view, host, url, now))
         return url
 
-    def _decide_failure(self, host: str, client: AcmeClient, error: AcmeError) -> Decision:
+    def _decide_failure(
+        self, host: str, client: AcmeClient, error: AcmeError, *, follows_passed_check: bool = False
+    ) -> Decision:
         """Log a failed attempt, and return the decision that stores it."""
         caa_identity = "" if client.directory is None else client.directory.caa_identity
         problem = explain_acme_error(error, host, caa_identity, steps.get_settings(self._view()).http_port)
         if problem.text != steps.get_record(self._view(), host).problem:
             log.warning("cannot obtain a certificate for %s: %s", host, error.text)
-        return lambda view, now: orders.record_failure(view, host, error, problem, now)
+        return lambda view, now: orders.record_failure(
+            view, host, error, problem, now, follows_passed_check=follows_passed_check
+        )
 
     # --- hosts that have a certificate -----------------------------------------------------------------------------
     async def _monitor(self, host: str, timers: HostTimers) -> None:

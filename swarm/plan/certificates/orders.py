@@ -31,7 +31,7 @@ ORDER_AGE_S_MAX = DAY_S
 PROBLEM_REWRITE_DELAY_S = 300.0
 """The minimum time between two writes of a check's changing result. Whoever controls a host's DNS can change it."""
 ISSUER_LENGTH_MAX = 100
-_EARLY_PROBLEMS = (CertificateProblem.NONE, CertificateProblem.NO_DNS, CertificateProblem.NO_PROXY)
+_EARLY_PROBLEMS = (CertificateProblem.NONE, CertificateProblem.NO_PROXY, CertificateProblem.NO_DNS)
 _PROBLEMS_HIDDEN_FROM_CHECK = (CertificateProblem.CAA, CertificateProblem.NEEDS_CUSTOM, CertificateProblem.CA_ERROR)
 
 
@@ -54,6 +54,11 @@ def _mark_failing(view: StoreView, record: HostCertificate, now: Instant) -> Hos
     return evolve(record, failing_since=record.failing_since or now, ca_digest=digest, is_requested=False)
 
 
+def _rank_problem(kind: CertificateProblem) -> int:
+    """Return how far a host with this problem has come. Progress is written at once, and can happen only so often."""
+    return _EARLY_PROBLEMS.index(kind) if kind in _EARLY_PROBLEMS else len(_EARLY_PROBLEMS)
+
+
 def record_failed_check(view: StoreView, host: str, problem: Problem, now: Instant) -> Transaction:
     """Return the change that stores the result of a failed check. A result that is already stored changes nothing."""
     record = get_record(view, host)
@@ -61,11 +66,18 @@ def record_failed_check(view: StoreView, host: str, problem: Problem, now: Insta
         record = evolve(_mark_failing(view, record, now), awaits_check=True, next_attempt_at=Instant(now + HOUR_S))
     elif record.problem_kind in _PROBLEMS_HIDDEN_FROM_CHECK:
         return ()  # the CA knows better than a check that may be wrong
-    elif now < record.changed_at + PROBLEM_REWRITE_DELAY_S and (
-        record.problem_kind not in _EARLY_PROBLEMS or problem.kind in (record.problem_kind, CertificateProblem.NO_PROXY)
+    elif now < record.changed_at + PROBLEM_REWRITE_DELAY_S and _rank_problem(problem.kind) <= _rank_problem(
+        record.problem_kind
     ):
         return ()
     return save_record(view, set_problem(record, problem), now)
+
+
+def _apply_passed_check(record: HostCertificate) -> HostCertificate:
+    """Return the record without the failures whose cause was a check that now passes."""
+    if not record.awaits_check:
+        return record
+    return evolve(record, failures=0, awaits_check=False) if record.chain else clear_attempts(record)
 
 
 def start_order(
@@ -77,8 +89,8 @@ def start_order(
     """
     record, settings = get_record(view, host), get_settings(view)
     url = settings.acme_url
-    if problem is None and record.awaits_check:  # the cause of the earlier failures is gone
-        record = evolve(record, failures=0) if record.chain else clear_attempts(record)
+    if problem is None:
+        record = _apply_passed_check(record)
     is_renewal = record.directory_url == url and now < record.not_after
     limits = rate_limits.list_order_limits(url, host, is_renewal=is_renewal, is_doubtful=problem is not None)
     checked = [*limits, rate_limits.get_failure_limit(url, host)]
@@ -124,9 +136,15 @@ def discard_unplaced_order(view: StoreView, host: str, now: Instant) -> Transact
     return (*save_record(view, evolve(record, order=None, is_requested=is_early), now), *refunds)
 
 
-def record_failure(view: StoreView, host: str, error: AcmeError, problem: Problem, now: Instant) -> Transaction:
-    """Return the changes that store a failed attempt and the time of the next one."""
-    record = _mark_failing(view, get_record(view, host), now)
+def record_failure(
+    view: StoreView, host: str, error: AcmeError, problem: Problem, now: Instant, *, follows_passed_check: bool = False
+) -> Transaction:
+    """Return the changes that store a failed attempt and the time of the next one.
+
+    `follows_passed_check` is for a failure between a check and the start of its order.
+    """
+    record = get_record(view, host)
+    record = _mark_failing(view, _apply_passed_check(record) if follows_passed_check else record, now)
     order = record.order
     bucket_changes: Transaction = ()
     if order is not None and (error.ends_order or not order.url or now > order.started_at + ORDER_AGE_S_MAX):
@@ -172,7 +190,7 @@ def set_certificate(record: HostCertificate, certificate: ValidCertificate) -> H
         clear_attempts(record),
         chain=certificate.chain,
         key=certificate.key,
-        issuer=sanitize_text(certificate.issuer, ISSUER_LENGTH_MAX),
+        issuer=sanitize_text(certificate.issuer)[:ISSUER_LENGTH_MAX],
         not_before=Instant(certificate.not_before),
         not_after=Instant(certificate.not_after),
     )

@@ -16,10 +16,10 @@ FRONT_PROXY_STATUSES = (525, 526)
 """The statuses with which Cloudflare reports that it does not accept the certificate of the server behind it."""
 
 
-def sanitize_text(text: str, length_max: int = PROBLEM_LENGTH_MAX) -> str:
-    """Return a server's text as one line of printable characters, truncated to `length_max`."""
-    printable = "".join(character if character.isprintable() else " " for character in text[: 2 * length_max])
-    return truncate_text(" ".join(printable.split()), length_max)
+def sanitize_text(text: str) -> str:
+    """Return a server's text as one line of printable characters, truncated to `PROBLEM_LENGTH_MAX`."""
+    printable = "".join(character if character.isprintable() else " " for character in text[: 2 * PROBLEM_LENGTH_MAX])
+    return truncate_text(" ".join(printable.split()), PROBLEM_LENGTH_MAX)
 
 
 @frozen
@@ -27,7 +27,7 @@ class Problem:
     """The reason why a host gets no certificate."""
 
     kind: CertificateProblem
-    text: str = field(converter=lambda text: sanitize_text(text))
+    text: str = field(converter=sanitize_text)
 
 
 class AcmeError(Exception):
