@@ -28,6 +28,7 @@ from tests.sim.storm.storm import Storm
 
 WRITES: Final = frozenset("""
     alerts.add_webhook alerts.remove_webhooks
+    certificates.remove certificates.renew certificates.set
     ca.join control.cluster.update control.node.fence control.node.remove control.node.rotate_keys control.node.update
     control.run.start control.service.create control.service.remove control.service.rollback control.service.update
     control.token control.unlock_key drills.start driver-volumes.create driver-volumes.update exec.run
@@ -42,6 +43,7 @@ WRITES: Final = frozenset("""
 """Requests that can change the cluster or a machine, at least with some arguments."""
 READS: Final = frozenset("""
     alerts.list alerts.list_webhooks alerts.test_webhooks
+    certificates.list
     ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report

@@ -7,6 +7,7 @@ from tests.sim.storm.features.at_most_one import AtMostOne
 from tests.sim.storm.features.autoscaling import Autoscaling
 from tests.sim.storm.features.backups import Backups
 from tests.sim.storm.features.base import Draw, Feature
+from tests.sim.storm.features.certificates import Certificates
 from tests.sim.storm.features.containers import Containers
 from tests.sim.storm.features.credentials import Credentials
 from tests.sim.storm.features.csi import Csi
@@ -44,6 +45,7 @@ FEATURES: dict[str, type[Feature]] = {
         Copies,
         OneOffTasks,
         Routes,
+        Certificates,
         Rollbacks,
         Rebalancing,
         Drills,
