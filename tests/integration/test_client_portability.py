@@ -36,6 +36,7 @@ SLOW_IMPORTS = (
     "cryptography",
     "docker",
     "yaml",
+    "idna",
     "importlib.abc",
     "swarm.commands.compose",
     "swarm.commands.services.spec",
@@ -107,6 +108,11 @@ def test_stack_deploys_without_linux(laptop: Path) -> None:
     compose = "services: {db: {image: example, deploy: {replicas: 0}}}"
     run_on_laptop(laptop, "stack", "deploy", "-f", "-", "--resolve-image", "never", "--detach", "shop", stdin=compose)
     assert "shop" in run_on_laptop(laptop, "stack", "ls")
+
+
+def test_non_ascii_host_is_accepted_without_linux(tmp_path: Path) -> None:
+    compose = 'services: {web: {image: example, x-routes: ["stra\\xdfe.example:80"]}}'
+    assert ".example:80" in run_on_laptop(tmp_path, "stack", "config", "-f", "-", stdin=compose)
 
 
 def test_cp_copies_a_tree_in_both_directions_without_linux(laptop: Path, tmp_path: Path) -> None:
