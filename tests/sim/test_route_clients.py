@@ -8,6 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.model.ids import RevisionNumber
 from swarm.model.ingress.syntax import format_route, parse_route
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import IngressSettings, ProcessSpec, Replicated, Route, TaskSpec
@@ -15,7 +16,14 @@ from swarm.model.states import FileKind
 from swarm.model.users import UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
-from swarm.wire.messages.control import CreateService, GetCluster, GetService, UpdateClusterSettings, UpdateService
+from swarm.wire.messages.control import (
+    CreateService,
+    GetCluster,
+    GetService,
+    RollbackService,
+    UpdateClusterSettings,
+    UpdateService,
+)
 from swarm.wire.messages.secrets import CreateFile
 from swarm.wire.messages.stacks import DeployStack
 from tests.actors.engine_api.clients import Docker, run_on_cluster
@@ -75,6 +83,8 @@ def test_docker_client_cannot_open_or_take_a_protected_host() -> None:
         await docker.delete("/services/shop_old")
         (route,) = (await world.ask("m1", GetService("shop_web"))).service.spec.routes
         assert route.allow == ("10.0.0.0/8",)
+        rollback = await world.ask("m1", RollbackService("shop_web", to_revision=RevisionNumber(1)))
+        assert rollback.warnings[0].startswith("`allow` no longer protects a.example")
 
     run_on_cluster(story)
 
