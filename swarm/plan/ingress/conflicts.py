@@ -51,9 +51,15 @@ def find_conflicts(view: StoreView, service: Service, departing: DepartingRoutes
             key: use for key, use in uses if use.service_id != service.id and (use.service_id, key) not in departing
         }
 
+    @cache
+    def list_former_canaries() -> set[str]:
+        return {route.address for it in view.revisions_of(service.id) for route in it.spec.routes if route.share}
+
     for route in changed:
         if make_route_key(route) not in old_keys:
-            yield from _check_new_route(route, map_other_routes(route.host))
+            # A rollback may undo the promotion of a canary, although the old primary is gone by then.
+            was_promoted = route.share > 0 and route.address in old_keys and route.address in list_former_canaries()
+            yield from _check_new_route(route, map_other_routes(route.host), needs_primary=not was_promoted)
     redirects = [route for route in changed if route.redirect]
     if redirects:
         yield from _RedirectGraph(view, service, departing).find_cycles(redirects)
@@ -64,7 +70,7 @@ def strip_assigned_numbers(route: Route) -> Route:
     return evolve(route, hidden_port=0, auth_number=FileNumber(0))
 
 
-def _check_new_route(route: Route, others: dict[str, RouteUse]) -> Iterator[RouteConflict]:
+def _check_new_route(route: Route, others: dict[str, RouteUse], *, needs_primary: bool) -> Iterator[RouteConflict]:
     duplicate, primary = others.get(make_route_key(route)), others.get(make_route_key(evolve(route, share=0)))
     if duplicate is not None and route.share:
         text = f"{route.address} already has a canary, service {duplicate.service_name}"
@@ -76,7 +82,7 @@ def _check_new_route(route: Route, others: dict[str, RouteUse]) -> Iterator[Rout
             f"`swarm svc update {duplicate.service_name} --route-rm {route.address}`"
         )
         yield RouteConflict(route.host, text, hint)
-    elif route.share and primary is None:
+    elif route.share and primary is None and needs_primary:
         text = f"{route.address} has a share, but no other service routes it"
         yield RouteConflict(route.host, text, "remove `share`, or first add the same route to the primary service")
     elif route.share and primary is not None and not can_split_requests(primary.route, route):

@@ -173,6 +173,15 @@ def test_canary_takes_over_when_its_primary_is_removed(world: RouteWorld) -> Non
     world.put("shop_new", "shop.example.com:8000", image="app:2")
 
 
+def test_promotion_of_a_canary_can_be_rolled_back(world: RouteWorld) -> None:
+    world.converge("shop_new", "shop.example.com:80,share=10")
+    world.remove("shop_web")
+    world.converge("shop_new", "shop.example.com:80", image="app:2")
+    _, rollback = rollback_service(world.store, "shop_new", None, NodeId(ANNA), world.now)
+    world.commit(*world.admit(rollback, ANNA))
+    assert world.map_paths("shop.example.com") == {"": "shop_new"}
+
+
 @pytest.mark.parametrize(
     ("existing", "route", "cycle"),
     [
