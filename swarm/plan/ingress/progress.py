@@ -38,6 +38,10 @@ PORT_REPORT_DELAY_S = 2.5
 """Seconds after a task's start by which its node has reported a closed port. Only then does no report mean an open port."""
 NODE_FAILURE_GRACE_S = 5.0
 """The grace period while no node serves routes. It is short because the cause rarely goes away by itself."""
+STARTUP_WAIT_S = 120.0
+"""Seconds after a task's start during which a closed port fails no command, unless the task has a health check. Until
+then, a wrong port cannot be told from a program that starts slowly.
+"""
 URLS_MAX = 10
 PROBLEMS_MAX = 20
 LETS_ENCRYPT_TERMS_URL = "https://letsencrypt.org/repository/"
@@ -47,11 +51,15 @@ _UNSERVED_SEVERITIES = (Severity.OUTAGE, Severity.PENDING)
 
 
 class RouteWait:
-    """The wait of one command. It fails once the routes have been blocked for `patience_s` seconds, or never if that is 0."""
+    """The wait of one command. It fails once one cause has blocked the routes for its grace period.
+
+    The usual grace period is `patience_s` seconds. If that is 0, the wait never fails.
+    """
 
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
-        self._blocked_since_s: float | None = None
+        self._blocked_since_s: dict[str, float] = {}
+        """The time since which each current cause has blocked the routes, keyed by `_identify_cause`."""
         self._unblocked_since_s: float | None = None
 
     def evaluate(
@@ -77,13 +85,14 @@ class RouteWait:
             terms=_describe_terms(view, services),
         )
         blockers = [it for it in problems if it.severity in _UNSERVED_SEVERITIES and it.kind != ProblemKind.CERTIFICATE]
+        causes = map(_identify_cause, blockers)
+        self._blocked_since_s = {cause: self._blocked_since_s.get(cause, now_s) for cause in causes}
         if blockers:
             self._unblocked_since_s = None
-            if self._blocked_since_s is None:
-                self._blocked_since_s = now_s
-            is_over = self._patience_s > 0 and now_s - self._blocked_since_s >= self._get_grace_s(blockers[0])
-            return evolve(progress, waits_for=_summarize(blockers), failure=blockers[0].text if is_over else "")
-        self._blocked_since_s = None
+            starting = {service.spec.name for service in services if _may_be_starting(view, service, now)}
+            of_starting = {it for route in routes if route.service in starting for it in route.problems}
+            overdue = (it.text for it in blockers if self._is_overdue(it, now_s, may_be_starting=it in of_starting))
+            return evolve(progress, waits_for=_summarize(blockers), failure=next(overdue, ""))
         if self._unblocked_since_s is None:
             self._unblocked_since_s = now_s
         # The limit keeps a service whose tasks are constantly replaced from holding the command for good.
@@ -100,9 +109,33 @@ class RouteWait:
         ]
         return evolve(progress, is_serving=True, waits_for=_summarize(sort_problems(orders)))
 
-    def _get_grace_s(self, blocker: RouteProblem) -> float:
-        is_node_outage = blocker.severity == Severity.OUTAGE and blocker.kind not in _TASK_PROBLEM_KINDS
-        return min(self._patience_s, NODE_FAILURE_GRACE_S) if is_node_outage else self._patience_s
+    def _is_overdue(self, blocker: RouteProblem, now_s: float, *, may_be_starting: bool) -> bool:
+        grace_s = self._patience_s
+        if blocker.kind == ProblemKind.PORT_CLOSED and may_be_starting:
+            grace_s = max(grace_s, STARTUP_WAIT_S)  # still a limit, since a task that keeps restarting is always new
+        elif blocker.severity == Severity.OUTAGE and blocker.kind not in _TASK_PROBLEM_KINDS:
+            grace_s = min(grace_s, NODE_FAILURE_GRACE_S)
+        return self._patience_s > 0 and now_s - self._blocked_since_s[_identify_cause(blocker)] >= grace_s
+
+
+def _identify_cause(blocker: RouteProblem) -> str:
+    """Return the key under which a problem's grace period is counted."""
+    if blocker.kind in _TASK_PROBLEM_KINDS:
+        return "tasks"  # a task that keeps crashing alternates between the two kinds
+    # Each new certificate is briefly pending on the nodes, so with many hosts, some confirmation is always missing.
+    return blocker.text if blocker.kind == ProblemKind.NODE_PENDING else blocker.kind
+
+
+def _may_be_starting(view: StoreView, service: Service, now: Instant) -> bool:
+    """Return True if the service has a new task, and no health check that would have proved that the task is ready."""
+    health = service.spec.task.runtime.health
+    has_check = health is not None and health.test not in ((), ("NONE",))
+    return not has_check and _has_new_task(view, service, now, STARTUP_WAIT_S)
+
+
+def _has_new_task(view: StoreView, service: Service, now: Instant, age_s_max: float) -> bool:
+    tasks = (task for task in view.tasks_of_service(service.id) if task.is_up)
+    return any(0 <= now - get_start_time(task) < age_s_max for task in tasks)
 
 
 def _summarize(problems: Sequence[RouteProblem]) -> str:
@@ -113,10 +146,8 @@ def _summarize(problems: Sequence[RouteProblem]) -> str:
 
 def _has_unverified_port(view: StoreView, service: Service, now: Instant) -> bool:
     """Return True if a task behind a route started so recently that its node may still report a closed port."""
-    if not any(route.hidden_port for route in service.spec.routes):
-        return False
-    tasks = (task for task in view.tasks_of_service(service.id) if task.is_up)
-    return any(0 <= now - get_start_time(task) < PORT_REPORT_DELAY_S for task in tasks)
+    has_port = any(route.hidden_port for route in service.spec.routes)
+    return has_port and _has_new_task(view, service, now, PORT_REPORT_DELAY_S)
 
 
 def _describe_terms(view: StoreView, services: Sequence[Service]) -> str:

@@ -8,10 +8,10 @@ from attrs import evolve
 from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
 from swarm.model.changes import Create
 from swarm.model.ids import NodeId
-from swarm.model.specs import Route
+from swarm.model.specs import HealthCheck, Route
 from swarm.model.states import NodeState
 from swarm.plan.doctor.route_findings import FINDINGS_PER_KIND_MAX
-from swarm.plan.ingress.progress import CERTIFICATE_WAIT_S, PROBLEMS_MAX, URLS_MAX
+from swarm.plan.ingress.progress import CERTIFICATE_WAIT_S, PROBLEMS_MAX, STARTUP_WAIT_S, URLS_MAX
 from swarm.plan.ingress.status import LISTEN_GRACE_S, NODE_PROBLEMS_MAX
 from swarm.plan.slices import run_to_completion
 from swarm.plan.what_if.predict import WhatIfScenario, predict_scenario
@@ -78,6 +78,43 @@ def test_wait_outlasts_the_delay_of_a_closed_port_report() -> None:
     assert world.list_routes()[0].state == "unavailable"
     world.close_ports(0)
     assert [(report.waits_for, report.problems) for report in reports] == [("", ())]
+
+
+def test_slow_application_does_not_fail_the_wait() -> None:
+    world = RouteWorld(evolve(ROUTE, has_tls=False))
+    world.close_ports()
+    reports = world.watch_routes()
+    assert not any(next(reports).failure for _ in range(90))
+    world.close_ports(0)
+    assert [(report.is_serving, report.failure) for report in reports] == [(True, "")]
+
+
+@pytest.mark.parametrize(
+    ("health", "wait_s"), [(None, STARTUP_WAIT_S), (("NONE",), STARTUP_WAIT_S), (("CMD", "true"), 30)]
+)
+def test_closed_port_of_a_new_task_fails_sooner_with_a_health_check(health: tuple[str] | None, wait_s: int) -> None:
+    world = RouteWorld()
+    shop = world.service("shop").spec
+    runtime = evolve(shop.task.runtime, health=health and HealthCheck(health))
+    world.declare(evolve(shop, task=evolve(shop.task, runtime=runtime)))
+    for _ in range(2):
+        world.run()
+        world.pass_time(1)
+    world.close_ports()
+    *waits, end = world.watch_routes()
+    assert wait_s - 3 <= len(waits) <= wait_s and "accepts no connections" in end.failure
+
+
+def test_each_cause_gets_its_own_grace_period() -> None:
+    world = RouteWorld()
+    world.unconfirmed.append("w1")
+    reports = world.watch_routes()
+    assert not any(next(reports).failure for _ in range(20))
+    world.describe_nodes("w1 w2", proxy_error="the proxy has exited")
+    assert not any(next(reports).failure for _ in range(3))
+    world.describe_nodes("w1 w2", proxy_error="")
+    world.unconfirmed[:] = ["w2"]
+    assert len(list(reports)) == 31
 
 
 def test_wait_without_patience_never_fails() -> None:
