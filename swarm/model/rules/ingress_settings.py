@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from urllib.parse import urlsplit
 
 from swarm.model.addresses.published_ports import HIDDEN_FIRST, HIDDEN_LAST
 from swarm.model.ingress.names import find_address_range_problem
@@ -25,6 +26,9 @@ def find_ingress_settings_problems(settings: IngressSettings) -> Iterator[str]:
     """Yield a message for each problem with the ingress settings. Each message names the flag that sets the value."""
     if not is_https_url(settings.acme_url):
         yield f"--acme-url: {quote_input(settings.acme_url)} is not a URL that begins with https://"
+    elif "@" in urlsplit(settings.acme_url).netloc:
+        # The URL appears in the problems of routes, which reach every user and every webhook.
+        yield "--acme-url must not contain a user name or password; ACME authenticates with the account's key"
     if settings.acme_root and (problem := _find_acme_root_problem(settings.acme_root)):
         yield f"--acme-root: {problem}"
     if len(settings.trusted_proxies) > TRUSTED_PROXIES_MAX:

@@ -57,6 +57,7 @@ def test_each_setting_is_set_shown_kept_and_cleared(tmp_path: Path) -> None:
     ("flags", "message"),
     [
         ({"acme_url": "http://ca.example"}, "begins with https://"),
+        ({"acme_url": "https://me:pw@ca.example/dir"}, "must not contain a user name or password"),
         ({"acme_url": "none"}, "begins with https://"),
         ({"acme_url": ""}, "begins with https://"),
         ({"acme_root": "/nonexistent/root.pem"}, "cannot be read"),
