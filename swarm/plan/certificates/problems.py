@@ -102,8 +102,12 @@ def explain_acme_error(error: AcmeError, host: str, caa_identity: str, http_port
 
 
 def _find_validated_address(text: str) -> str:
-    """Return the IP address with which Let's Encrypt begins the message of a failed validation, or an empty string."""
-    for word in text.split()[:8]:
+    """Return the IP address that the message of a failed validation names, or an empty string.
+
+    Let's Encrypt begins its message with the address. Other CAs that are written in Go quote the dialer's error.
+    """
+    dialed = re.findall(r"dial tcp \[?([0-9a-f.:]+)\]?:80:", text)
+    for word in (*text.split()[:8], *dialed):
         try:
             return str(ip_address(word.removesuffix(":")))
         except ValueError:

@@ -65,6 +65,8 @@ def test_addresses_are_sorted_and_limited() -> None:
         ("dns", "NXDOMAIN looking up A", Kind.NO_DNS, "no public address"),
         ("dns", "DNSSEC: Bogus", Kind.CA_ERROR, "DNSSEC"),
         ("connection", f"the CA says: {NODE}: Fetching http://x: Timeout", Kind.PORT_CLOSED, f"{NODE}:80 does not"),
+        ("connection", f'Get "http://x": dial tcp {NODE}:80: i/o timeout', Kind.PORT_CLOSED, f"{NODE}:80 does not answer"),
+        ("connection", 'Get "http://x": dial tcp [2001:db8::7]:80: refused', Kind.PORT_CLOSED, "[2001:db8::7]:80 does not"),
         ("connection", "refused", Kind.PORT_CLOSED, "needs port 80"),
         ("unauthorized", f"{OTHER}: Invalid response from https://x: 526", Kind.FRONT_PROXY, "answers 526"),
         ("unauthorized", f"{IPV6}: Invalid response from http://x: 404", Kind.WRONG_ADDRESS, f"also leads to {IPV6}"),
