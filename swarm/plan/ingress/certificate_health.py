@@ -92,7 +92,7 @@ def _explain_missing_certificate(host: str, record: HostCertificate | None, now:
     # The leader's own check can fail wrongly behind NAT, so the first order may succeed in spite of the problem.
     is_first_order = record.order is not None and not record.failures
     cause = _describe_cause(record, now)
-    text = cause if host in cause else f"{host} has no certificate: {cause}"
+    text = cause if cause.startswith(f"{host} ") else f"{host} has no certificate: {cause}"
     return RouteProblem(ProblemKind.CERTIFICATE, Severity.PENDING if is_first_order else Severity.WARNING, text)
 
 

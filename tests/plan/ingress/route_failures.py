@@ -161,6 +161,9 @@ FAILURES = (
     _fail_first_order(
         CertificateProblem.PORT_CLOSED, "203.0.113.5:80 does not answer", f"{HOST} has no certificate: 203.0.113.5:80 does"
     ),
+    _fail_first_order(
+        CertificateProblem.CA_ERROR, f"cannot fetch http://{HOST}/x", f"{HOST} has no certificate: cannot fetch"
+    ),
     _fail_first_order(CertificateProblem.CAA, "a CAA record of example.com excludes this CA"),
     RouteFailure(
         "rate-limit",
