@@ -161,7 +161,9 @@ def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
 def rollback(context: Context, name_or_id: str, to_revision: int | None, wait: WaitOptions) -> None:
     """Roll a service back to its previous revision, or to the given one."""
     revision = None if to_revision is None else RevisionNumber(to_revision)
-    _report_and_wait(context, context.ask(RollbackService(name_or_id, to_revision=revision)), False, wait)
+    had_routes = not wait.detach and bool(context.ask(GetService(name_or_id)).service.spec.routes)
+    written = context.ask(RollbackService(name_or_id, to_revision=revision))
+    _report_and_wait(context, written, False, wait, had_routes=had_routes)
 
 
 def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:

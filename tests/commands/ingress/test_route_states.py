@@ -23,7 +23,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.users import User
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.control import ExplainService, RollbackService, ServiceWriteResult, WatchService
+from swarm.wire.messages.control import ExplainService, GetService, RollbackService, ServiceWriteResult, WatchService
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster
 from swarm.wire.messages.routes import ListRoutes, WatchRoutes
 from swarm.wire.messages.stacks import DeployResult
@@ -36,10 +36,15 @@ class WorldContext(Context):
 
     world: RouteWorld
     socket: str = ""
+    on_rollback: Callable[[], None] = lambda: None
 
     def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
-        world, shop = self.world, self.world.service("shop")
+        world = self.world
+        if isinstance(request, RollbackService):
+            self.on_rollback()
+        shop = world.service("shop")
         replies = {
+            GetService: build_service_view(world.store, shop),
             ListRoutes: tuple(world.list_routes()),
             ExplainService: evolve(
                 explain_service_tasks(world.store, shop, world.now), routes=tuple(world.list_routes(shop))
@@ -101,6 +106,14 @@ def test_timeout_fails_for_a_route_but_not_for_its_certificate(capsys: pytest.Ca
     world.close_ports()
     assert roll_back(world, WaitOptions(timeout_s=0)) == 3
     assert "not converged after 0 s: shop.1 accepts no connections at port 8000" in capsys.readouterr().err
+
+
+def test_rollback_waits_for_the_removal_of_the_last_route(capsys: pytest.CaptureFixture[str]) -> None:
+    world = RouteWorld()
+    world.unconfirmed.append("w2")
+    context = WorldContext(world=world, on_rollback=world.change_routes)
+    assert get_exit_code(lambda: services.rollback(context, "shop", None, WaitOptions())) == 1
+    assert f"w2 has not applied the latest change to {HOST}" in capsys.readouterr().err
 
 
 def test_detached_command_names_the_terms_without_waiting(capsys: pytest.CaptureFixture[str]) -> None:
