@@ -145,6 +145,12 @@ frontend {COUNTER_TABLE}
     http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,1),lower \
         if is_trusted {{ req.hdr(x-forwarded-proto,1) -i http https }}
 
+    # No rule applies inside a tunnel, so a client could send requests for the task's other hosts and paths through it.
+    # A task that ignores the method opens one by answering CONNECT with 200. An upgrade is only an offer, and some
+    # clients always offer h2c, so that request is served without the header.
+    http-request deny deny_status 405 if METH_CONNECT
+    http-request del-header upgrade if {{ req.hdr(upgrade) -i -m sub h2 http/ tls/ }}
+
     # The route. The host is checked first, because a slash in it would become part of the path.
     acl has_valid_host req.fhdr(host) -m reg '^[A-Za-z0-9._-]+(:[0-9]*)?$'
     http-request return status 404 content-type text/plain string "no route for this host\n" if !has_valid_host

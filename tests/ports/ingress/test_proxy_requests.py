@@ -145,6 +145,20 @@ def test_forwarding_headers_count_only_from_trusted_proxies(rig: Rig) -> None:
     assert fetch("allow.test", headers={"X-Forwarded-For": "::ffff:192.0.2.1"}, client="127.0.0.2").status == 200
 
 
+def test_request_cannot_open_a_tunnel_for_requests_that_skip_the_rules(rig: Rig) -> None:
+    rig.apply(make_site("a.test"), make_site("closed.test", logins=()))
+    assert fetch("a.test", "a.test:80", {"Host": "a.test:80"}, method="CONNECT").status == 405
+    for protocols in ("h2c", "H2C, h2", "HTTP/2.0", "TLS/1.2"):
+        headers = {"Connection": "Upgrade", "Upgrade": protocols, "Sec-WebSocket-Key": "AAAA"}
+        assert "upgrade" not in fetch("a.test", headers=headers).seen
+
+
+def test_request_cannot_name_one_host_to_the_proxy_and_another_to_the_task(rig: Rig) -> None:
+    rig.apply(make_site("a.test"), make_site("closed.test", logins=()))
+    assert fetch("a.test", "http://closed.test/").status == 400
+    assert fetch("a.test", headers={"host": "closed.test"}).status == 400
+
+
 def test_challenges_are_answered_before_redirects_and_access_rules(rig: Rig) -> None:
     closed = Site("a.test", (RouteTarget("/api", 61000),), answers_challenges=True, allow=("192.0.2.0/24",), logins=())
     rig.apply(closed, make_site("own.test"), thumbprint="THUMB")
