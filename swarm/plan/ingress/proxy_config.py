@@ -201,8 +201,12 @@ frontend {COUNTER_TABLE}
 
     http-request del-header forwarded if !is_trusted
     http-request del-header x-forwarded -m beg if !is_trusted
-    # CGI and WSGI do not distinguish underscores from hyphens.
-    http-request del-header x_forwarded -m beg
+    # CGI, WSGI and PHP do not distinguish underscores or dots from hyphens. They also turn Proxy into HTTP_PROXY.
+    http-request del-header '^(proxy$|x[_.](forwarded|real.ip)|x-real[_.]ip|x-forwarded.*[_.])' -m reg
+    # A proxy inside the task would remove the headers that Connection names.
+    acl is_upgrade req.fhdr(upgrade) -m found
+    http-request del-header connection if !is_upgrade
+    http-request replace-header connection .* upgrade if is_upgrade
     http-request set-header x-forwarded-for %[var(txn.client)]
     http-request set-header x-real-ip %[var(txn.client)]
     http-request set-header x-forwarded-proto %[var(txn.scheme)]

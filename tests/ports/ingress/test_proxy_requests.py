@@ -145,6 +145,16 @@ def test_forwarding_headers_count_only_from_trusted_proxies(rig: Rig) -> None:
     assert fetch("allow.test", headers={"X-Forwarded-For": "::ffff:192.0.2.1"}, client="127.0.0.2").status == 200
 
 
+@pytest.mark.parametrize("client", ["127.0.0.1", "127.0.0.2"])
+def test_client_cannot_replace_or_remove_forwarding_headers_behind_the_proxy(rig: Rig, client: str) -> None:
+    rig.apply(make_site("a.test"), trusted_proxies=("127.0.0.2/32",))
+    names = ("X_Real_IP", "X-Real_IP", "X-Forwarded_For", "X_Forwarded-Proto", "X.Forwarded.For", "Proxy")
+    headers = dict.fromkeys(names, "forged") | {"Connection": "X-Forwarded-For", "X_Other": "kept"}
+    seen = fetch("a.test", headers=headers, client=client).seen
+    assert not {"forged", "X-Forwarded-For"} & set(seen.values())
+    assert seen["x_other"] == "kept"
+
+
 def test_request_cannot_open_a_tunnel_for_requests_that_skip_the_rules(rig: Rig) -> None:
     rig.apply(make_site("a.test"), make_site("closed.test", logins=()))
     assert fetch("a.test", "a.test:80", {"Host": "a.test:80"}, method="CONNECT").status == 405
