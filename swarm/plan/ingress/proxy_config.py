@@ -119,7 +119,6 @@ defaults
 frontend {COUNTER_TABLE}
     bind <<http_addresses>> v6only
     bind <<https_addresses>> v6only ssl crt-list {CERTIFICATE_LIST_FILE} alpn h2,http/1.1
-    option idle-close-on-response
     stick-table type string len 17 size 100k store gpc({COUNTER_COUNT})
 
     # The peer's address in the form of the map's keys.
@@ -134,6 +133,11 @@ frontend {COUNTER_TABLE}
     log-format "{_LOG_TIME} %[var(txn.client)] %[var(txn.host)] %HM %HPO %ST %B %Ta %ts %rc"
     http-request set-log-level notice if {{ str(+log:),{_LOOKUP} -m found }}
     http-request set-var(txn.start) date(0,ms)
+
+    # A process that has been replaced no longer receives changes. Status 421 tells a client to use a new connection.
+    http-request set-var(txn.deadline) str(+retired:),{_LOOKUP}
+    http-request return status 421 if {{ var(txn.deadline),sub(txn.start) -m int lt 0 }}
+    http-after-response set-header connection close if {{ var(txn.deadline) -m found }} !{{ status 101 }}
 
     # The client's address. txn.hop is set only for requests from trusted proxies.
     http-request set-var(txn.client) src

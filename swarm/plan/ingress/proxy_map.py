@@ -7,6 +7,7 @@ There is one map, so that it can be replaced atomically. It is a prefix tree, in
     LOGIN SET:DIGEST        an accepted login
     +trusted:LENGTH:HEX     a range of trusted proxies
     +thumbprint:  +log:     settings
+    +retired:               only in a process that has been replaced: the time after which it refuses requests
 
 A route's entry names its access rules, so a route never exists without them. A set's name is the digest of its content,
 so changing a host's rules switches each route from one complete set to another.
@@ -137,6 +138,11 @@ def plan_map_edits(old: Mapping[str, str], new: Mapping[str, str]) -> list[MapEd
         *(MapEdit(EditKind.SET if key in old else EditKind.ADD, key, new[key]) for key in changed),
         *(MapEdit(EditKind.DELETE, key) for key in deleted),
     ]
+
+
+def plan_retirement(deadline_s: float) -> MapEdit:
+    """Return the edit that makes a process close each connection after its response, and refuse requests after a Unix time."""
+    return MapEdit(EditKind.ADD, "+retired:", f"{deadline_s * 1000:.0f}")
 
 
 def _is_route(key: str) -> bool:

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import logging
 import signal
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -21,7 +22,7 @@ import trio
 from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
-from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, render_map
+from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, plan_retirement, render_map
 from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCounters, ServerCertificate
 from swarm.ports import threads
@@ -40,6 +41,10 @@ log = logging.getLogger("swarm.proxy")
 
 MAP_EDITS_MAX = 100
 """The number of edits above which replacing the whole map is faster."""
+DRAIN_S = 1.0
+"""The time that busy clients get to leave a replaced process before it closes its idle connections."""
+STALE_RULES_S_MAX = 15.0
+"""The time for which a replaced process accepts requests. A new connection may take ten seconds to send its first one."""
 STOP_GRACE_S = 2.0
 """The time that requests in progress get when the proxy is stopped for good."""
 KILL_TIMEOUT_S = 10.0
@@ -214,11 +219,17 @@ class HAProxy:
 
     async def _start(self, files: ProxyFiles, config: str) -> None:
         """Start a process from the files. The caller must synchronize the certificates afterward."""
-        await threads.run_sync(self._start_blocking, files, config)
-
-    def _start_blocking(self, files: ProxyFiles, config: str) -> None:
-        command = [*self._netns_prefix, proxy_process.find_binary()]
         predecessor = self._process if self._is_running() else None
+        try:
+            await threads.run_sync(self._start_blocking, files, config, predecessor)
+            if predecessor is not None:
+                await _drain_process(predecessor)
+        finally:
+            if predecessor is not None and predecessor != self._process:
+                _retire_process(predecessor)
+
+    def _start_blocking(self, files: ProxyFiles, config: str, predecessor: ProxyProcess | None) -> None:
+        command = [*self._netns_prefix, proxy_process.find_binary()]
         arguments = command, files.directory, config, self._state_dir / PROXY_LOG_NAME, predecessor
         files.write_certificate_list(self._bundles)
         try:
@@ -233,8 +244,6 @@ class HAProxy:
             self._process = proxy_process.start_process(*arguments)
             self._pending_hosts = set(self._bundles)
         self._is_map_synced = True
-        if predecessor is not None:
-            _retire_process(predecessor)
 
     async def _reload_if_outdated(self, files: ProxyFiles, process: ProxyProcess, config: str) -> None:
         has_other_config = process.config_digest != proxy_process.compute_config_digest(config)
@@ -297,6 +306,13 @@ def _render_config(settings: ProxySettings) -> str:
         return render_config(ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account))
     except ValueError as error:
         raise ProxyError(str(error)) from None
+
+
+async def _drain_process(process: ProxyProcess) -> None:
+    """Move busy clients off a replaced process, so that closing its idle connections does not race with their requests."""
+    with suppress(ProxyError):  # the process is about to be stopped anyway
+        await RuntimeApi(process.socket).edit_map([plan_retirement(time.time() + STALE_RULES_S_MAX)])
+        await trio.sleep(DRAIN_S)
 
 
 def _retire_process(process: ProxyProcess) -> None:

@@ -9,7 +9,10 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
 
@@ -18,6 +21,7 @@ import trio
 import trio.testing
 from attrs import evolve
 
+from swarm.plan.ingress.proxy_map import plan_retirement
 from swarm.plan.ingress.proxy_state import RouteTarget, Site
 from swarm.ports.ingress import haproxy, location, proxy_process
 from swarm.ports.ingress.haproxy import HAProxy
@@ -224,6 +228,28 @@ def test_reload_keeps_websockets_and_is_not_an_exit(rig: Rig, monkeypatch: pytes
     assert fetch("b.test").status == 200
     assert rig.process != second
     assert not pid_file.exists()
+
+
+@needs_haproxy
+def test_idle_connection_does_not_keep_the_rules_from_before_a_reload(rig: Rig) -> None:
+    rig.apply(make_site("a.test"))
+    with closing(HTTPConnection("127.0.0.1", 80, TIMEOUT_S)) as connection:
+        connection.request("GET", "/", headers={"Host": "a.test"})
+        connection.getresponse().read()
+        rig.apply(make_site("a.test"), https_port=8443)
+        assert connection.sock.recv(1) == b""
+
+
+@needs_haproxy
+def test_replaced_process_sheds_busy_connections_and_then_refuses_requests(rig: Rig) -> None:
+    rig.apply(make_site("a.test"))
+    api = RuntimeApi(rig.process.socket)
+    trio.run(api.edit_map, [plan_retirement(time.time() + 3600)])
+    reply = fetch("a.test")
+    assert (reply.status, reply.headers["connection"]) == (200, "close")
+    open_websocket("a.test").close()
+    trio.run(api.replace_map, {plan_retirement(1).key: plan_retirement(1).value})
+    assert fetch("a.test").status == 421
 
 
 @needs_haproxy
