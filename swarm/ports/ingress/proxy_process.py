@@ -16,7 +16,7 @@ import re
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from attrs import frozen
@@ -33,9 +33,9 @@ START_TIMEOUT_S = 120.0
 """The time limit for a start, most of which is spent loading certificates."""
 LOG_ROTATION_BYTES = 8 << 20
 """The size at which the log is rotated. It is checked after at most 4 MB, and one previous file is kept."""
-_USERS = ("haproxy", "nobody")
-"""The users to run as, best first. Tasks may run as `nobody` too, and could then signal the proxy."""
-_NOBODY_ID = 65534
+_PACKAGE_USER = "haproxy"
+_UNASSIGNED_ID = 65533
+"""The user and group ID to use if the package's user is missing. Tasks that run as `nobody` (65534) cannot signal it."""
 _PID_FILE_PATTERN = re.compile(r"(\d+)-(\w+)-(\w+)\.pid")
 _LOG_WRITER_SCRIPT = """
 exec 3<&0; umask 077
@@ -98,11 +98,11 @@ def choose_account() -> tuple[int, int] | None:
     """Return the user and group ID to which HAProxy drops its privileges, or None if the daemon is not root."""
     if not accounts.can_switch_user():
         return None
-    for user in _USERS:
-        with suppress(accounts.AccountError):
-            account = accounts.resolve_account(user)
-            return account.user_id, account.group_id
-    return _NOBODY_ID, _NOBODY_ID
+    try:
+        account = accounts.resolve_account(_PACKAGE_USER)
+    except accounts.AccountError:
+        return _UNASSIGNED_ID, _UNASSIGNED_ID
+    return account.user_id, account.group_id
 
 
 def probe_ipv6() -> bool:

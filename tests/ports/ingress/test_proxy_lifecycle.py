@@ -30,7 +30,8 @@ from swarm.ports.ingress.runtime_api import RuntimeApi
 from swarm.ports.network.sockets import probe_socket_address
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage.task_files import is_memory_backed
-from swarm.ports.system import processes
+from swarm.ports.system import accounts, processes
+from swarm.ports.system.accounts import resolve_account
 from tests.ports.ingress.rig import (
     TIMEOUT_S,
     Rig,
@@ -326,6 +327,12 @@ def test_missing_or_old_haproxy_names_the_package(
     with pytest.raises(ProxyError, match=r"^apt-get install haproxy \(2.6 or newer\)$"):
         trio.run(HAProxy(tmp_path).apply, make_state())
     assert location.find_proxy_directory(tmp_path, "") is None
+
+
+def test_proxy_never_shares_the_user_nobody_with_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(accounts, "can_switch_user", lambda: True)
+    monkeypatch.setattr(accounts, "resolve_account", lambda user: resolve_account(user.replace("haproxy", "missing")))
+    assert not {0, 65534} & set(proxy_process.choose_account())
 
 
 def test_keys_are_never_written_to_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
