@@ -129,7 +129,7 @@ frontend {COUNTER_TABLE}
     log global
     option dontlognull
     option log-separate-errors
-    error-log-format "{_LOG_TIME} %ci - invalid request or failed TLS handshake: %[fc_err_str]"
+    error-log-format "{_LOG_TIME} %ci - %[fc_err_str,regsub(^Success,'invalid or incomplete request')]"
     log-format "{_LOG_TIME} %[var(txn.client)] %[var(txn.host)] %HM %HPO %ST %B %Ta %ts %rc"
     http-request set-log-level notice if {{ str(+log:),{_LOOKUP} -m found }}
     http-request set-var(txn.start) date(0,ms)

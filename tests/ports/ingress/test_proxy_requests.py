@@ -291,3 +291,6 @@ def test_log_has_failures_and_on_request_everything_but_no_secrets(rig: Rig) -> 
     ]
     assert "secret" not in log.read_text()
     assert log.stat().st_mode & 0o077 == 0
+    fetch("a.test", "no-slash")
+    wait_until(lambda: log.read_text().count("\n") == 3)
+    assert log.read_text().endswith(" 127.0.0.1 - invalid or incomplete request\n")
