@@ -259,7 +259,7 @@ class ProxyActor(Actor):
             return
         for host, reason in refused:
             if (host, reason) not in report.refused_certificates:
-                log.warning("the proxy has refused the certificate of %s: %s", host, reason)
+                log.warning("the proxy has refused a certificate or route of %s: %s", host, reason)
         report.error, report.refused_certificates = error, refused
         self._node.refresh_description()
 

@@ -161,7 +161,7 @@ class NodeDescription:
     closed_ports: tuple[tuple[str, int], ...] = ()
     """The task ID and port number for each running task that has accepted no connection at the port of a route."""
     refused_certificates: tuple[tuple[str, str], ...] = ()
-    """The first few hosts whose certificates the node's proxy has refused, each with the reason."""
+    """The first few hosts whose certificate or route the node's proxy has refused, each with the reason."""
     has_outdated_proxy: bool = False
     """Whether the proxy's program was replaced on disk after the proxy had started."""
 

@@ -13,6 +13,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.formatting import format_list, truncate_text
 from swarm.plan.ingress.nodes import matches_ingress_constraints
+from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
 from swarm.plan.ingress.reports import ProblemKind, RouteProblem, Severity
 
 NODE_TEXT_CHARS_MAX = 300
@@ -28,6 +29,8 @@ class IngressHealth:
     """The problems of the whole cluster and of each node. They are outages if no node serves routes."""
     refusals: dict[str, list[RouteProblem]]
     """The nodes' refusals to load a certificate, by the certificate's host."""
+    skipped_routes: dict[str, list[RouteProblem]]
+    """The nodes' reports that they have left out a route, by the route's host."""
 
 
 def is_selected_for_ingress(settings: IngressSettings, node: Node) -> bool:
@@ -62,18 +65,24 @@ def assess_ingress_nodes(view: StoreView) -> IngressHealth:
         for id, text in failures.items()
     ]
     refusals: dict[str, list[RouteProblem]] = {}
+    skipped_routes: dict[str, list[RouteProblem]] = {}
     for node in (node for node in reachable if node.id not in failures):
         name = format_node_name(view, node.id)
         if node.description.has_outdated_proxy:
             text = f"{name} still runs the HAProxy binary that an upgrade has replaced"
             problems.append(RouteProblem(ProblemKind.PROXY_OUTDATED, Severity.NOTE, text, name))
         for host, reason in node.description.refused_certificates:
+            if reason == SKIPPED_ROUTE_REASON:
+                text = f"{name} does not serve all routes of {host}: {reason}"
+                problem = RouteProblem(ProblemKind.ROUTE_SKIPPED, Severity.WARNING, text, name)
+                skipped_routes.setdefault(host, []).append(problem)
+                continue
             text = f"{name} cannot load the certificate of {host}: {reason}"
             refusal = RouteProblem(
                 ProblemKind.CERTIFICATE, Severity.WARNING, truncate_text(text, NODE_TEXT_CHARS_MAX), name
             )
             refusals.setdefault(host, []).append(refusal)
-    return IngressHealth(tuple(problems), refusals)
+    return IngressHealth(tuple(problems), refusals, skipped_routes)
 
 
 def _explain_missing_nodes(view: StoreView, settings: IngressSettings, selected: list[Node]) -> str:

@@ -75,6 +75,7 @@ class _RenderedSite:
     site: Site
     empty_ports: frozenset[int]
     entries: Mapping[str, str]
+    is_complete: bool
 
 
 @frozen
@@ -83,6 +84,10 @@ class ProxyMap:
 
     entries: Mapping[str, str] = field(factory=dict, repr=False)
     sites: Mapping[str, _RenderedSite] = field(factory=dict, repr=False)
+
+    def list_incomplete_hosts(self) -> list[str]:
+        """Return the hosts that lack a route because its text is invalid."""
+        return [host for host, rendered in self.sites.items() if not rendered.is_complete]
 
 
 def is_valid_host(host: str) -> bool:
@@ -98,7 +103,7 @@ def render_map(state: ProxyState, previous: ProxyMap) -> ProxyMap:
         empty_ports = state.empty_ports and state.empty_ports.intersection(_iter_ports(site))
         rendered = previous.sites.get(host)
         if rendered is None or (rendered.site, rendered.empty_ports) != (site, empty_ports):
-            rendered = _RenderedSite(site, empty_ports, _render_site(site, empty_ports))
+            rendered = _RenderedSite(site, empty_ports, _render_site(site, empty_ports), _has_valid_routes(site))
         sites[host] = rendered
         entries.update(rendered.entries)
     return ProxyMap(entries, sites)
@@ -167,6 +172,13 @@ def _render_settings(settings: ProxySettings) -> dict[str, str]:
     if settings.has_access_log:
         entries["+log:"] = _PRESENT
     return entries
+
+
+def _has_valid_routes(site: Site) -> bool:
+    return is_valid_host(site.host) and all(
+        _PATH_PATTERN.fullmatch(target.path) and (not target.redirect or is_valid_host(target.redirect))
+        for target in site.targets
+    )
 
 
 def _render_site(site: Site, empty_ports: frozenset[int]) -> dict[str, str]:

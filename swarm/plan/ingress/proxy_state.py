@@ -76,6 +76,9 @@ class ProxyState:
     """The hidden ports that have had no task for ten seconds. Their requests get status 503 at once."""
 
 
+SKIPPED_ROUTE_REASON = "its version of swarm does not support the host name, a path or a redirect; upgrade the node"
+"""The reason that a proxy reports for a host if it has left out a route, which only a newer leader can have accepted."""
+
 LATENCY_BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10000)
 """The upper bounds of the buckets of the latency histogram."""
 

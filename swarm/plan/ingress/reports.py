@@ -57,6 +57,7 @@ class ProblemKind(StrEnum):
     NODE_FAILED = "node-failed"
     NODE_PENDING = "node-pending"
     PROXY_OUTDATED = "proxy-outdated"
+    ROUTE_SKIPPED = "route-skipped"
     CONFLICT = "conflict"
     CANARY = "canary"
     NO_TASK = "no-task"

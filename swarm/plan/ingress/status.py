@@ -136,6 +136,7 @@ class RouteAssessor:
         certificate = view.certificates.find_covering(host) if site.has_tls else None
         if certificate is not None:
             problems += self.health.refusals.get(certificate.host, [])[:NODE_PROBLEMS_MAX]
+        problems += self.health.skipped_routes.get(host, [])[:NODE_PROBLEMS_MAX]
         if site.logins == ():
             text = (
                 f"{host} admits no client: its `auth` key names no valid login, or the `auth` and `allow` keys of "

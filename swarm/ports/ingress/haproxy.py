@@ -24,7 +24,13 @@ from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
 from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, plan_retirement, render_map
 from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters
-from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteCounters, ServerCertificate
+from swarm.plan.ingress.proxy_state import (
+    SKIPPED_ROUTE_REASON,
+    ProxySettings,
+    ProxyState,
+    RouteCounters,
+    ServerCertificate,
+)
 from swarm.ports import threads
 from swarm.ports.ingress import proxy_process
 from swarm.ports.ingress.location import create_proxy_directory, find_proxy_directory
@@ -89,7 +95,7 @@ class HAProxy:
             return True
 
     async def apply(self, state: ProxyState) -> Mapping[str, str]:
-        """Make HAProxy serve `state`. Return the reason for each refused certificate, by host."""
+        """Make HAProxy serve `state`. Return the reason for each refused certificate or skipped route, by host."""
         with _translate_os_errors():
             config = await threads.run_sync(_render_config, state.settings)
             await self._adopt()
@@ -106,7 +112,8 @@ class HAProxy:
                 await threads.run_sync(self._write_files, files, config, new_map, bundles)
                 await self._start(files, config)
                 await self._sync_certificates(files, bundles)
-            return problems | {host: reason for host, (_, reason) in self._refusals.items()}
+            problems |= {host: reason for host, (_, reason) in self._refusals.items()}
+            return problems | dict.fromkeys(new_map.list_incomplete_hosts(), SKIPPED_ROUTE_REASON)
 
     async def wait_for_exit(self) -> None:
         """Return once no process serves the ports. A reload does not count as an exit."""

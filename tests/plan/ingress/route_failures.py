@@ -19,6 +19,7 @@ from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.ingress.progress import RouteWait
+from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
 from swarm.plan.ingress.reports import RouteProgress, RouteStatus
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.slices import run_to_completion
@@ -203,6 +204,11 @@ FAILURES = (
         "certificate-refused",
         lambda world: world.describe_nodes("w2", refused_certificates=((HOST, "the key is too small"),)),
         f"w2 cannot load the certificate of {HOST}: the key is too small",
+    ),
+    RouteFailure(
+        "route-skipped",
+        lambda world: world.describe_nodes("w2", refused_certificates=((HOST, SKIPPED_ROUTE_REASON),)),
+        f"w2 does not serve all routes of {HOST}: its version of swarm does not support",
     ),
     RouteFailure(
         "port-in-use",

@@ -103,6 +103,12 @@ def test_no_text_adds_a_line_or_affects_another_host(host: str, path: str, redir
     assert len(list_counted_routes(entries)) <= 2
 
 
+def test_hosts_with_skipped_routes_are_listed() -> None:
+    sites = GOOD, Site("b c"), Site("b.test", (RouteTarget("/a b", 1),)), Site("c.test", (RouteTarget(redirect="a b"),))
+    state = ProxyState(sites={site.host: site for site in sites})
+    assert render_map(state, ProxyMap()).list_incomplete_hosts() == ["b c", "b.test", "c.test"]
+
+
 def test_invalid_access_rules_admit_nobody() -> None:
     route, members = decide(render(evolve(GOOD, allow=("junk",), logins=("junk",))), GOOD.host, "")
     assert {"a", "l"} <= set(route.partition("|")[0])

@@ -22,7 +22,7 @@ import trio.testing
 from attrs import evolve
 
 from swarm.plan.ingress.proxy_map import plan_retirement
-from swarm.plan.ingress.proxy_state import RouteTarget, Site
+from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON, RouteTarget, Site
 from swarm.ports.ingress import haproxy, location, proxy_process
 from swarm.ports.ingress.haproxy import HAProxy
 from swarm.ports.ingress.proxy import ProxyError
@@ -115,6 +115,15 @@ def test_unusable_certificate_blocks_no_other_and_keeps_the_old_one(rig: Rig) ->
         assert trio.run(rig.proxy.restore)
     assert rig.apply(make_certificate("b.test", "fixed")) == {}
     assert fetch_certificate_label("b.test") == "fixed"
+
+
+@needs_haproxy
+def test_skipped_routes_are_reported_and_block_no_other(rig: Rig) -> None:
+    sites = make_site("a.test", 61000, RouteTarget("/a b", 61000)), make_site("B.test"), make_site("c.test")
+    for _ in range(2):
+        assert rig.apply(*sites) == dict.fromkeys(("a.test", "B.test"), SKIPPED_ROUTE_REASON)
+    assert fetch("a.test").status == fetch("c.test").status == 200
+    assert rig.apply(make_site("a.test")) == {}
 
 
 @needs_haproxy
