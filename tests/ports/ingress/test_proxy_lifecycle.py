@@ -263,6 +263,17 @@ def test_replaced_process_sheds_busy_connections_and_then_refuses_requests(rig: 
 
 
 @needs_haproxy
+def test_reload_gives_the_replaced_process_its_deadline(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig.apply(make_site("a.test"))
+    with monkeypatch.context() as patch:
+        patch.setattr(haproxy, "STALE_RULES_S_MAX", -60)
+        patch.setattr(haproxy, "DRAIN_S", 0)
+        patch.setattr(haproxy, "_retire_process", lambda _: None)  # only the old process listens on port 80
+        rig.apply(make_site("a.test"), http_port=8080)
+    assert (fetch("a.test").status, fetch("a.test", port=8080).status) == (421, 200)
+
+
+@needs_haproxy
 def test_proxy_starts_again_after_an_interrupted_stop(rig: Rig) -> None:
     async def interrupt_stop() -> None:
         async with trio.open_nursery() as nursery:
