@@ -203,7 +203,9 @@ class RouteAssessor:
             )
         is_new = self._now - get_revision_time(self._view, service) < TASK_START_GRACE_S
         tasks = self._view.tasks_of_service(service.id)
-        if is_new and not any(task.is_live and (task.restarts or task.status.error) for task in tasks):
+        has_failed = any(task.is_live and (task.restarts or task.status.error) for task in tasks)
+        has_ended = bool(tasks) and all(task.status.state.is_terminal for task in tasks)
+        if is_new and not has_failed and not has_ended:
             return RouteProblem(ProblemKind.NO_TASK, Severity.PENDING, f"{name} has no running task for its route yet")
         text = f"{name} has no running task for its route: requests wait ten seconds, then get status 503"
         return RouteProblem(ProblemKind.NO_TASK, Severity.OUTAGE, text)

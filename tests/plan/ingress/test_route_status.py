@@ -8,8 +8,8 @@ from attrs import evolve
 from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
 from swarm.model.changes import Create
 from swarm.model.ids import NodeId
-from swarm.model.specs import HealthCheck, Route
-from swarm.model.states import NodeState
+from swarm.model.specs import HealthCheck, RestartPolicy, Route
+from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.plan.doctor.route_findings import FINDINGS_PER_KIND_MAX
 from swarm.plan.ingress.progress import CERTIFICATE_WAIT_S, PROBLEMS_MAX, STARTUP_WAIT_S, URLS_MAX
 from swarm.plan.ingress.status import LISTEN_GRACE_S, NODE_PROBLEMS_MAX
@@ -115,6 +115,16 @@ def test_each_cause_gets_its_own_grace_period() -> None:
     world.describe_nodes("w1 w2", proxy_error="")
     world.unconfirmed[:] = ["w2"]
     assert len(list(reports)) == 31
+
+
+def test_route_is_unavailable_as_soon_as_its_only_task_has_ended_for_good() -> None:
+    world = RouteWorld(evolve(ROUTE, has_tls=False))
+    once = evolve(spec("once"), routes=(Route("once.example.com", 8000, has_tls=False, hidden_port=61_001),))
+    world.create(evolve(once, task=evolve(once.task, restart=RestartPolicy(RestartCondition.NONE))))
+    world.run()
+    world.report(world.running("once")[0].id, TaskState.COMPLETE)
+    world.pass_time(1)
+    assert world.list_routes(world.service("once"))[0].state == "unavailable"
 
 
 def test_wait_without_patience_never_fails() -> None:
