@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
 import trio
 from attrs import evolve
 
 from swarm.model.specs import Route
 from swarm.plan.ingress.reports import RouteProgress
+from swarm.testing.doubles.acme_ca import FakeAcmeCa, RefusedError
+from swarm.testing.doubles.internet import SimInternet, make_proxy_server
+from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, ExplainService, GetService, UpdateService
 from swarm.wire.messages.doctor import ExamineCluster
@@ -56,5 +62,38 @@ def test_proxy_error_reaches_all_four_replies() -> None:
         async with world.stream("m1", ExamineCluster(), to="doctor") as items:
             findings = [finding async for item in items for finding in item.findings]
         assert [finding.text for finding in findings if finding.check == "ingress"] == expected
+
+    assert_no_violations("1", story)
+
+
+async def refuse_new_orders(resource: str) -> None:
+    if resource == "new-order":
+        raise RefusedError(429, "rateLimited", "too many certificates", retry_after_s=7200)
+
+
+@pytest.mark.parametrize(
+    ("hook", "message"),
+    [(None, "excludes this CA: add 0 issue"), (refuse_new_orders, "too many certificates; next attempt at")],
+)
+def test_refusal_of_the_ca_ends_the_wait_with_a_warning(hook: Any, message: str) -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        machine, address = world.nodes["m1"].machine, "203.0.113.5"
+        machine.internet = SimInternet(
+            {ROUTE.host: (address,)}, {address: make_proxy_server(lambda: machine.proxy.served)}
+        )
+        ca = FakeAcmeCa(machine.internet, SimClock().now)
+        ca.caa_excluded, ca.before = {"example.com"}, hook
+        await world.crash("m1")  # a leader picks its internet when it is elected
+        world.start("m1")
+        await world.converge(60)
+        spec = evolve(make_web_spec(1), routes=(evolve(ROUTE, has_tls=True),))
+        id = (await world.ask("m1", CreateService(spec))).service.id
+        with trio.fail_after(20):
+            *_, end = await wait_for_routes(world, id)
+        (problem,) = end.problems
+        assert message in problem.text and (problem.severity, end.failure) == ("warning", "")
+        (route,) = await world.ask("m1", ListRoutes())
+        assert (route.state, route.certificate, route.problems) == ("degraded", "missing", end.problems)
 
     assert_no_violations("1", story)
