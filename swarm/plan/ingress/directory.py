@@ -1,8 +1,8 @@
 """Tracks the routed hosts on the leader: their entries, and what each ingress node has received and confirmed. Pure.
 
 A subscription stores the names of changed hosts instead of queued messages, and a page is built from the current
-entries when the node can accept one. So a slow node costs at most one name per host, and the full state is just the
-case in which every host is marked.
+entries when the node can accept one. The full state is just the case in which every host is marked. Removed hosts
+are marked too, so a node that falls too far behind loses its marks and starts over with the full state.
 
 The digest of the state is the sum of the entries' hashes. A change updates it in constant time, and every leader
 computes the same one, so after an election a node that is up to date receives no host again.
@@ -46,7 +46,7 @@ class IngressSubscription:
 
     id: str
     offered_digest: bytes | None = field(repr=False)
-    """The digest of the state that the node had when it subscribed, or None once its first page has been built."""
+    """The digest of the node's state, which is empty if that is unknown, or None once the first page has been built."""
     unsent: dict[str, None] = field(factory=dict)
     """The hosts that have changed since they were last sent, in order."""
     sent: int = 0
@@ -116,8 +116,11 @@ class IngressDirectory:
             self._entries[host] = entry
             self._hash_sum += entry.hash
         self._hash_sum -= 0 if old is None else old.hash
+        unsent_max = 2 * len(self._entries) + HOSTS_PER_BATCH
         for subscription in self._subscriptions.values():
             subscription.unsent[host] = None
+            if len(subscription.unsent) > unsent_max:
+                subscription.unsent, subscription.offered_digest = {}, b""
 
     def _compute_digest(self) -> bytes:
         return (self._hash_sum % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES)

@@ -56,11 +56,13 @@ class IngressTable:
         self._pages: list[IngressUpdate] = []
 
     def discard_pages(self) -> None:
-        """Drop the pages since the last checkpoint, because their stream has ended."""
+        """Drop the pages since the last checkpoint, because their stream has ended or starts over."""
         self._pages.clear()
 
     def add_page(self, update: IngressUpdate) -> None:
         """Collect a page. If it has a checkpoint, apply all collected pages and replace `state`."""
+        if update.is_reset:
+            self.discard_pages()
         self._pages.append(update)
         if update.checkpoint is None:
             return

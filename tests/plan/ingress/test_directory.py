@@ -115,6 +115,23 @@ def test_one_change_sends_one_host() -> None:
     assert "k3y" not in f"{page} {page.hosts} {cluster.table.state}"
 
 
+def test_node_that_reads_no_pages_costs_bounded_memory_and_then_gets_all_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory_module, "HOSTS_PER_BATCH", 1)
+    cluster = Cluster()
+    cluster.set_routes(*HOSTS)
+    cluster.send_all()
+    cluster.set_routes(*HOSTS, has_tls=False)
+    assert cluster.send_page().checkpoint is None
+    for number in range(30):
+        cluster.set_routes(HOSTS[0], f"preview-{number}.example.com")
+        while cluster.directory.refresh_batch(cluster.world.store, lambda host, bug: None):
+            pass
+        assert len(cluster.directory._subscriptions[A].unsent) < 10
+    cluster.set_routes(*HOSTS[:2])
+    assert any(page.is_reset for page in cluster.send_all())
+    assert cluster.table.state == cluster.build_expected_state()
+
+
 def test_large_hosts_get_pages_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(directory_module, "PAGE_BYTES", 10)
     cluster = Cluster()
