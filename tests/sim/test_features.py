@@ -49,7 +49,7 @@ READS: Final = frozenset("""
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.lookup images.origin images.resolve
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
-    people.token.exchange
+    people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.history stacks.progress stacks.upload
 """.split())  # noqa: SIM905  # fmt: skip

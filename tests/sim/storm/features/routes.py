@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
 import trio
 from attrs import evolve
@@ -17,12 +18,14 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import Global, Replicated, Route, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.runtime.errors import SwarmError
+from swarm.runtime.message import Request
 from swarm.testing.checks.ingress import ProxyChecker
 from swarm.testing.faults import WorldAction
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import RollbackService, UpdateClusterSettings
 from swarm.wire.messages.secrets import CreateFile, UpdateFile
+from swarm.wire.messages.traffic import GetAccessLog, GetTraffic
 from tests.sim.storm.features.base import Action, Feature
 from tests.sim.storm.features.containers import is_container
 
@@ -78,7 +81,7 @@ class Routes(Feature):
     def actions(self) -> Sequence[Action]:
         return (
             self.change_routes, self.change_routes, self.move_route, self.add_canary, self.remove_routes,
-            self.roll_back_routes, self.change_logins, self.change_settings,
+            self.roll_back_routes, self.change_logins, self.change_settings, self.read_traffic,
         )  # fmt: skip
 
     async def change_routes(self) -> None:
@@ -120,6 +123,10 @@ class Routes(Feature):
         )
         settings = evolve(cluster.settings, ingress=ingress)
         await self.story.ask_as_admin(UpdateClusterSettings(cluster.version, settings, supports_routes=True))
+
+    async def read_traffic(self) -> None:
+        requests: list[Request[Any]] = [GetTraffic(), GetAccessLog(10)]
+        await self.story.ask(self.draw.pick(requests))
 
     def faults(self) -> Mapping[str, WorldAction]:
         return {"proxy-crash": self._crash_proxy}
