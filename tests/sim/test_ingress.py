@@ -18,7 +18,7 @@ from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import NodeDescription, Replicated, Route
-from swarm.model.states import Availability, Role
+from swarm.model.states import Availability, PortProtocol, Role
 from swarm.plan.ingress.directory import HOSTS_PER_BATCH
 from swarm.plan.ingress.updates import IngressTable, IngressUpdate
 from swarm.runtime.errors import SwarmError
@@ -214,6 +214,25 @@ def test_route_is_confirmed_only_once_the_mesh_has_its_port() -> None:
         assert await list_pending_nodes(world, 0) == []
 
     assert_no_violations("ingress-mesh", story)
+
+
+def test_hidden_port_that_another_program_has_gets_no_requests_and_blocks_no_other_route() -> None:
+    async def story(world: World) -> None:
+        await boot_with_proxy_checker(world, 1, 0)
+        await create_route(world)
+        proxy, plane = get_proxy(world, "m1"), world.nodes["m1"].machine.plane
+        port = proxy.served.sites[HOST].targets[0].port
+        plane.unbound = frozenset({(PortProtocol.TCP, port)})
+        await update_web_service(world, make_routed_spec(Route(HOST, 80), Route(HOST, 81, "/other")))
+        await trio.sleep(5)
+        assert proxy.served.empty_ports == {port}
+        assert await list_pending_nodes(world, 0) == []
+        assert get_description(world, "m1").refused_ports == ((f"{port}/tcp", "Address already in use"),)
+        plane.unbound = frozenset()
+        await trio.sleep(30)
+        assert not proxy.served.empty_ports and not get_description(world, "m1").refused_ports
+
+    assert_no_violations("ingress-unbound", story)
 
 
 def test_port_is_marked_empty_while_its_service_has_no_task() -> None:

@@ -93,6 +93,7 @@ class Mesh(Actor):
         self._hidden_ports: set[PortKey] = set()
         self._empty_hidden_ports: set[PortKey] = set()
         """The hidden ports that have had no task for `NO_BACKEND_GRACE_S`."""
+        self._unbound_hidden_ports: set[PortKey] = set()
         self._notify_managers = notify_managers
         self._checking: trio.CancelScope | None = None
         retry = ReconcileRetryPolicy(LinkError, RETRY_S, RETRY_S_MAX, entropy.uniform, is_patient=True)
@@ -237,13 +238,18 @@ class Mesh(Actor):
         self._report_hidden_ports(self._hidden_status.ready)
 
     def _report_hidden_ports(self, ready: frozenset[int]) -> None:
-        self._hidden_status.update(ready, frozenset(number for _, number in self._empty_hidden_ports))
+        """Report the hidden ports to the proxy. A port that the relay could not bind counts as empty, because the
+        program that has the port would otherwise receive the route's requests.
+        """
+        unbound = self._hidden_ports & self._plane.get_unavailable_ports().keys()
+        if unbound != self._unbound_hidden_ports:
+            self._unbound_hidden_ports = unbound
+            self._notify_managers()
+        self._hidden_status.update(ready, frozenset(number for _, number in self._empty_hidden_ports | unbound))
 
     def _list_applied_hidden_ports(self) -> frozenset[int]:
-        """Return the hidden ports that are in this node's maps, except those that its relay could not bind."""
-        owners = {
-            port: _format_owner_key(port) for port in self._hidden_ports - self._plane.get_unavailable_ports().keys()
-        }
+        """Return the hidden ports that are in this node's maps."""
+        owners = {port: _format_owner_key(port) for port in self._hidden_ports}
         return frozenset(port[1] for port, key in owners.items() if self._tables.has_applied(key, (NftMap.HIDDEN, key)))
 
     def _cancel_empty_port_timer(self, port: PortKey) -> None:

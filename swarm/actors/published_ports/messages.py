@@ -16,9 +16,9 @@ class HiddenPortStatus:
     """The status of the routes' hidden ports on this node. The `mesh` actor writes it, and the `proxy` actor reads it."""
 
     ready: frozenset[int] = frozenset()
-    """The hidden ports that this node's tables or relay handle, including those without a task."""
+    """The hidden ports that are in this node's maps, including the empty ones."""
     empty: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds."""
+    """The hidden ports that have had no task for ten seconds, or that the relay could not bind."""
     on_change: Callable[[], None] = lambda: None
 
     def update(self, ready: frozenset[int], empty: frozenset[int]) -> None:

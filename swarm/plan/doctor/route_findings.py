@@ -56,6 +56,8 @@ def _suggest_node_command(problem: RouteProblem) -> str:
 
 def _suggest_route_command(route: RouteStatus, problem: RouteProblem) -> str:
     service, host = quote_for_shell(route.service), quote_for_shell(route.host)
+    if problem.kind == ProblemKind.HIDDEN_PORT_REFUSED:
+        return "ss -ltnp"
     if problem.node:
         return _LOG_COMMAND
     match problem.kind:

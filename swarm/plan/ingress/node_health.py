@@ -31,6 +31,10 @@ class IngressHealth:
     """The nodes' refusals to load a certificate, by the certificate's host."""
     skipped_routes: dict[str, list[RouteProblem]]
     """The nodes' reports that they have left out a route, by the route's host."""
+    refused_ports: dict[str, list[tuple[str, str]]]
+    """The names of the serving nodes that cannot open a port, each with the reason, by port, such as `61000/tcp`."""
+    serving_count: int
+    """The number of reachable ingress nodes whose proxy works."""
 
 
 def is_selected_for_ingress(settings: IngressSettings, node: Node) -> bool:
@@ -66,8 +70,11 @@ def assess_ingress_nodes(view: StoreView) -> IngressHealth:
     ]
     refusals: dict[str, list[RouteProblem]] = {}
     skipped_routes: dict[str, list[RouteProblem]] = {}
+    refused_ports: dict[str, list[tuple[str, str]]] = {}
     for node in (node for node in reachable if node.id not in failures):
         name = format_node_name(view, node.id)
+        for port, reason in node.description.refused_ports:
+            refused_ports.setdefault(port, []).append((name, truncate_text(reason, NODE_TEXT_CHARS_MAX)))
         if node.description.has_outdated_proxy:
             text = f"{name} still runs the HAProxy binary that an upgrade has replaced"
             problems.append(RouteProblem(ProblemKind.PROXY_OUTDATED, Severity.NOTE, text, name))
@@ -82,7 +89,7 @@ def assess_ingress_nodes(view: StoreView) -> IngressHealth:
                 ProblemKind.CERTIFICATE, Severity.WARNING, truncate_text(text, NODE_TEXT_CHARS_MAX), name
             )
             refusals.setdefault(host, []).append(refusal)
-    return IngressHealth(tuple(problems), refusals, skipped_routes)
+    return IngressHealth(tuple(problems), refusals, skipped_routes, refused_ports, len(reachable) - len(failures))
 
 
 def _explain_missing_nodes(view: StoreView, settings: IngressSettings, selected: list[Node]) -> str:

@@ -73,7 +73,7 @@ class ProxyState:
     certificates: Mapping[str, ServerCertificate] = field(factory=dict)
     """The certificates by host, which may be a wildcard."""
     empty_ports: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds. Their requests get status 503 at once."""
+    """The hidden ports that have had no task for ten seconds, or that another program has. Requests get status 503 at once."""
 
 
 SKIPPED_ROUTE_REASON = "its version of swarm does not support the host name, a path or a redirect; upgrade the node"

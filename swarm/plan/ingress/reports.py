@@ -55,6 +55,7 @@ class ProblemKind(StrEnum):
 
     NO_INGRESS_NODE = "no-ingress-node"
     NODE_FAILED = "node-failed"
+    HIDDEN_PORT_REFUSED = "hidden-port-refused"
     NODE_PENDING = "node-pending"
     PROXY_OUTDATED = "proxy-outdated"
     ROUTE_SKIPPED = "route-skipped"

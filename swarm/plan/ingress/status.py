@@ -81,7 +81,10 @@ class RouteAssessor:
             task_problems: dict[int, list[RouteProblem]] = {0: []}  # by hidden port; a redirect needs no task
             for route in service.spec.routes:
                 if route.hidden_port not in task_problems:
-                    task_problems[route.hidden_port] = list(self._check_tasks(service, route))
+                    task_problems[route.hidden_port] = [
+                        *self._check_tasks(service, route),
+                        *self._check_hidden_port(service, route),
+                    ]
                 facts = self._get_host_facts(route.host)
                 if facts is not None and route.path in facts.serving:
                     statuses.append(self._assess_route(service, route, facts, task_problems[route.hidden_port]))
@@ -178,6 +181,14 @@ class RouteAssessor:
             yield RouteProblem(
                 ProblemKind.PORT_CLOSED, Severity.OUTAGE if len(closed) == serving else Severity.WARNING, text
             )
+
+    def _check_hidden_port(self, service: Service, route: Route) -> Iterator[RouteProblem]:
+        """Yield a problem for each ingress node that cannot open the route's hidden port."""
+        refusals = self.health.refused_ports.get(f"{route.hidden_port}/tcp", [])
+        severity = Severity.OUTAGE if len(refusals) >= self.health.serving_count else Severity.WARNING
+        for name, reason in refusals[:NODE_PROBLEMS_MAX]:
+            text = f"{name} cannot forward requests to {service.spec.name} through port {route.hidden_port}: {reason}"
+            yield RouteProblem(ProblemKind.HIDDEN_PORT_REFUSED, severity, text, name)
 
     def _iter_serving_tasks(self, service: Service, route: Route) -> Iterator[tuple[Task, Node, int]]:
         """Yield each running task behind the route's hidden port, with its node and the port that it should listen on.

@@ -29,6 +29,8 @@ class MemoryDataPlane:
     changes: int = 0
     taken: frozenset[PortKey] = frozenset()
     """The ports that are in use by other programs."""
+    unbound: frozenset[PortKey] = field(default=frozenset(), kw_only=True)
+    """The ports that a relay has failed to bind."""
     wanted: frozenset[PortKey] = frozenset()
     """The ports that this node should reserve. `reserved` holds the ports that it has actually reserved."""
     reserved: frozenset[PortKey] = frozenset()
@@ -64,10 +66,10 @@ class MemoryDataPlane:
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
         self.wanted = frozenset(ports)
         self.reserved = self.wanted - self.taken
-        return self.get_unavailable_ports()
+        return dict.fromkeys(self.wanted & self.taken, "Address already in use")
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
-        return dict.fromkeys(self.wanted & self.taken, "Address already in use")
+        return dict.fromkeys((self.wanted & self.taken) | self.unbound, "Address already in use")
 
     async def is_listening(self, address: str, port: int) -> bool:
         await trio.lowlevel.checkpoint()

@@ -216,6 +216,16 @@ FAILURES = (
         "w2 serves no routes: port 80 is in use",
     ),
     RouteFailure(
+        "hidden-port-in-use",
+        lambda world: world.describe_nodes("w2", refused_ports=(("61000/tcp", "Address already in use"),)),
+        "w2 cannot forward requests to shop through port 61000: Address already in use",
+    ),
+    RouteFailure(
+        "hidden-port-in-use-everywhere",
+        lambda world: world.describe_nodes("w1 w2", refused_ports=(("61000/tcp", "Address already in use"),)),
+        "w2 cannot forward requests to shop through port 61000: Address already in use", "unavailable", 1, 5,
+    ),
+    RouteFailure(
         "haproxy-missing-everywhere",
         lambda world: world.describe_nodes("w1 w2", proxy_error="apt-get install haproxy (2.6 or newer)"),
         "w2 serves no routes: apt-get install haproxy (2.6 or newer)", "unavailable", 1, 5,
