@@ -23,6 +23,7 @@ from swarm.plan.ingress.directory import HOSTS_PER_BATCH
 from swarm.plan.ingress.updates import IngressTable, IngressUpdate
 from swarm.runtime.errors import SwarmError
 from swarm.testing.doubles.proxy import MemoryProxy
+from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveNode, RemoveService, UpdateClusterSettings
 from swarm.wire.messages.ingress import FollowIngress
@@ -286,6 +287,44 @@ def test_node_that_leaves_or_is_removed_deletes_its_keys() -> None:
         assert get_proxy(world, "w2").files is None
 
     assert_no_violations("ingress-removal", story)
+
+
+def test_restore_returns_proxies_to_the_backup_and_stops_those_of_newer_nodes() -> None:
+    async def story(world: World) -> None:
+        world.executors = simulated_containers
+        await world.boot(1, 1)
+        await create_route(world)
+        backup = await world.backup("m1")
+        world.add("w2", Role.WORKER)
+        world.start("w2")
+        await update_web_service(world, make_routed_spec(Route(HOST, 80), *make_plain_routes(1)))
+        await trio.sleep(10)
+        assert [len(get_proxy(world, name).served.sites) for name in ("w1", "w2")] == [2, 2]
+        await world.crash("m1", power=True)
+        world.replace("m1")
+        await world.restore("m1", backup)
+        world.start("m1")
+        await trio.sleep(30)
+        assert (list(get_proxy(world, "w1").served.sites), get_proxy(world, "w1").starts) == ([HOST], 1)
+        assert get_proxy(world, "w2").files is None
+
+    assert_no_violations("ingress-restore", story)
+
+
+def test_forced_new_cluster_keeps_the_proxies_running() -> None:
+    async def story(world: World) -> None:
+        await boot_with_proxy_checker(world, 2, 1)
+        await create_route(world)
+        await world.crash("m2", power=True)
+        await world.stop("m1")
+        world.start("m1", force_new_cluster=True)
+        await trio.sleep(40)
+        await update_web_service(world, make_routed_spec(Route(HOST, 80), *make_plain_routes(1)))
+        await trio.sleep(2)
+        proxies = [get_proxy(world, name) for name in ("m1", "w1")]
+        assert [(len(proxy.served.sites), proxy.starts) for proxy in proxies] == [(2, 1), (2, 1)]
+
+    assert_no_violations("ingress-forced", story)
 
 
 def test_session_with_an_older_leader_changes_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

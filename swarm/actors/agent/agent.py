@@ -61,7 +61,14 @@ from swarm.runtime import (
     handles,
 )
 from swarm.wire.authorize import NODE_REMOVED_MESSAGE
-from swarm.wire.messages.dispatcher import Assignments, GetLeaveWarnings, LeaveNode, NodeHeartbeat, SessionChanged
+from swarm.wire.messages.dispatcher import (
+    NOT_A_MEMBER_MESSAGE,
+    Assignments,
+    GetLeaveWarnings,
+    LeaveNode,
+    NodeHeartbeat,
+    SessionChanged,
+)
 from swarm.wire.messages.node import CheckLeave
 
 log = logging.getLogger("swarm.agent")
@@ -215,7 +222,8 @@ class Agent(TaskAccessHandlers):
             log.info("no session with a dispatcher: %s", message.why)
         self._waiting = message.why
         self._refused = message.why if message.denied else self._refused
-        if NODE_REMOVED_MESSAGE in message.why:  # a refused request or a refused connection
+        # The text is compared because a closed connection has a reason but no error code.
+        if NODE_REMOVED_MESSAGE in message.why or NOT_A_MEMBER_MESSAGE in message.why:
             await self._node.tell(NodeRemoved())
         if message.is_copy:
             log.error("%s", message.why)

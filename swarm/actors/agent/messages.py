@@ -31,7 +31,7 @@ class SessionUpdate(Message):
 
 @frozen
 class NodeRemoved(Message):
-    """A notification that the managers reject this node because it was removed from the cluster."""
+    """A notification that the managers reject this node because it was removed, or is missing from a restored backup."""
 
 
 @frozen

@@ -22,6 +22,7 @@ from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.dispatcher import NOT_A_MEMBER_MESSAGE
 
 STATUSES_PER_PROPOSAL_MAX = 250
 """The maximum number of task statuses in one proposal. This amounts to about 50 KiB, applied in 2 ms."""
@@ -208,7 +209,4 @@ def notify_waiters(waiters: Iterable[CommitCallback], error: SwarmError | None) 
 
 def format_node_not_member_error(node_id: NodeId) -> str:
     """Return the error message for a node that is not in the store."""
-    return (
-        f"node {node_id} is not a member of this cluster; to add the host again, run `swarm leave --force` on "
-        "it and rejoin with a token"
-    )
+    return f"node {node_id} {NOT_A_MEMBER_MESSAGE}"
