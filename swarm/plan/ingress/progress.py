@@ -16,7 +16,7 @@ from attrs import evolve
 
 from swarm.model.ids import Instant
 from swarm.model.objects import Service
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.specs.routes import LETS_ENCRYPT_URL
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
@@ -128,7 +128,8 @@ def _identify_cause(blocker: RouteProblem) -> str:
 
 def _may_be_starting(view: StoreView, service: Service, now: Instant) -> bool:
     """Return True if the service has a new task, and no health check that would have proved that the task is ready."""
-    health = service.spec.task.runtime.health
+    runtime = service.spec.task.runtime
+    health = runtime.health if isinstance(runtime, ContainerSpec | ProcessSpec) else None
     has_check = health is not None and health.test not in ((), ("NONE",))
     return not has_check and _has_new_task(view, service, now, STARTUP_WAIT_S)
 
