@@ -61,6 +61,7 @@ from swarm.wire.messages import (
     routes,
     secrets,
     stacks,
+    traffic,
     usage,
     users,
     volumes,
@@ -180,7 +181,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (images.LookUpImage("bank-web", "bank_web"), users.CreateAccessToken("viewer", 3600))
     yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
     yield alerts.ListAlerts(includes_resolved=True)
-    yield certificates.ListCertificates()
+    yield from (certificates.ListCertificates(), traffic.GetTraffic(), traffic.GetAccessLog(10))
     yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
