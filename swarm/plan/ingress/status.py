@@ -229,8 +229,9 @@ def list_routed_services(view: StoreView) -> list[Service]:
 
 def get_previous_spec(view: StoreView, service: Service) -> ServiceSpec | None:
     """Return the spec that the service had before its latest change, or None if there is none."""
-    revision = None if service.previous is None else view.revision(service.id, service.previous)
-    return None if revision is None else revision.spec
+    # `service.previous` is the rollback target, which stays the same across changes during an unfinished update.
+    earlier = [revision for revision in view.revisions_of(service.id) if revision.number < service.revision]
+    return earlier[-1].spec if earlier else None
 
 
 def get_revision_time(view: StoreView, service: Service) -> Instant:

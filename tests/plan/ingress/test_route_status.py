@@ -6,8 +6,8 @@ import pytest
 from attrs import evolve
 
 from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
-from swarm.model.changes import Create
-from swarm.model.ids import NodeId
+from swarm.model.changes import Create, Update
+from swarm.model.ids import NodeId, RevisionNumber
 from swarm.model.specs import HealthCheck, RestartPolicy, Route
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.plan.doctor.route_findings import FINDINGS_PER_KIND_MAX
@@ -148,6 +148,19 @@ def test_removal_of_a_host_is_awaited() -> None:
     world.change_routes()
     world.unconfirmed += ["w1", "w2"]
     assert next(world.watch_routes()).waits_for == f"w1, w2 have not applied the latest change to {HOST} yet"
+
+
+def test_latest_change_counts_even_if_the_rollback_target_is_older() -> None:
+    world = RouteWorld(evolve(ROUTE, has_tls=False))
+    other = evolve(ROUTE, host="other.example.com")
+    world.change_routes(ROUTE, other)
+    world.change_routes(ROUTE)
+    # A change during an unfinished update keeps the rollback target.
+    world.commit(Update(evolve(world.service("shop"), previous=RevisionNumber(1))))
+    world.unconfirmed.append("w2")
+    progress = next(world.watch_routes())
+    assert any(other.host in problem.text for problem in progress.problems)
+    assert progress.terms == ""
 
 
 def test_only_the_first_automatic_route_names_the_terms() -> None:
