@@ -92,6 +92,10 @@ class TrafficWindow:
         for id, counters in counters_by_node.items():
             current = _sum_by_route(counters)
             if id in self._latest:
+                # A node also reports nothing if it fails to read its proxy. With that as the baseline, all of the proxy's
+                # past requests would count as new in the next sample.
+                if not current and self._latest[id][1]:
+                    continue
                 increases += _compute_increases(self._latest[id][1], current)
             self._latest[id] = now, current
         if self.sampled_at is not None:

@@ -78,3 +78,10 @@ def test_steady_rate_is_reported_at_any_sampling_interval(intervals: list[int], 
 )
 def test_median_is_interpolated_within_its_bucket(buckets: tuple[int, ...], expected_ms: float) -> None:
     assert estimate_quantile_ms(buckets, 0.5) == expected_ms
+
+
+def test_failed_read_does_not_count_past_requests_as_new() -> None:
+    window = TrafficWindow()
+    for now, counters in enumerate((count(1_000_000), [], count(1_000_020))):
+        window.add_sample(now, {A: counters})
+    assert list_rates(window) == [10]
