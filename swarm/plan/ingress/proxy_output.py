@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from swarm.plan.ingress.proxy_config import CLIENT_ERRORS_INDEX, COUNTER_COUNT, FIRST_BUCKET_INDEX, SERVER_ERRORS_INDEX
 from swarm.plan.ingress.proxy_map import list_counted_routes
@@ -14,6 +14,8 @@ INSTALL_ADVICE = "apt-get install haproxy (2.6 or newer)"
 START_FAILURE = "HAProxy does not start"
 """The beginning of the explanation of a failed start, unless a port is the cause."""
 REASON_LENGTH_MAX = 300
+COUNTER_MODULUS = 1 << 32
+"""The value at which a counter in HAProxy's table wraps to 0: after 50 days at 1,000 requests a second."""
 _VERSION_PATTERN = re.compile(r"HA-?Proxy version (\d+)\.(\d+)")
 _BIND_ERROR_PATTERN = re.compile(r"cannot bind socket \(([^)]+)\) (?:for )?\[[^\]]*:(\d+)\]")
 _ALERT_PATTERN = re.compile(r"^\[ALERT\][^:]*: (.*(?:\n[ \t].*)*)", re.MULTILINE)
@@ -54,3 +56,27 @@ def parse_counters(table: str, entries: Mapping[str, str]) -> tuple[RouteCounter
             errors = values[CLIENT_ERRORS_INDEX], values[SERVER_ERRORS_INDEX]
             counters.append(RouteCounters(*routes[key], sum(buckets), *errors, buckets))
     return tuple(sorted(counters, key=lambda route: (route.host, route.path)))
+
+
+def unwrap_counters(counters: Iterable[RouteCounters], previous: Iterable[RouteCounters]) -> tuple[RouteCounters, ...]:
+    """Extend HAProxy's 32-bit counters, given the previous result of this function for the same process.
+
+    The counters of a route wrap one by one. Prometheus would take the drop in their sum for a restart, and count the
+    remainder as new requests.
+    """
+    large = {(route.host, route.path): route for route in previous if route.requests >= COUNTER_MODULUS // 2}
+    return tuple([_unwrap_route(route, large.get((route.host, route.path))) for route in counters])
+
+
+def _unwrap_route(route: RouteCounters, previous: RouteCounters | None) -> RouteCounters:
+    if previous is None:
+        return route
+    buckets = tuple(map(_unwrap_value, route.latency_buckets, previous.latency_buckets))
+    client_errors = _unwrap_value(route.client_errors, previous.client_errors)
+    server_errors = _unwrap_value(route.server_errors, previous.server_errors)
+    return RouteCounters(route.host, route.path, sum(buckets), client_errors, server_errors, buckets)
+
+
+def _unwrap_value(value: int, previous: int) -> int:
+    # Choose the candidate nearest to the previous value, because concurrent reads can finish out of order.
+    return value + COUNTER_MODULUS * max(0, round((previous - value) / COUNTER_MODULUS))

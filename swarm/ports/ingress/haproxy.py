@@ -23,7 +23,7 @@ from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
 from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, plan_retirement, render_map
-from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters
+from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters, unwrap_counters
 from swarm.plan.ingress.proxy_state import (
     SKIPPED_ROUTE_REASON,
     ProxySettings,
@@ -79,6 +79,8 @@ class HAProxy:
         """The usable certificates of the last desired state with their bundles, by host."""
         self._refusals: dict[str, tuple[str, str]] = {}
         """The bundle that HAProxy refused and its reason, by host. The same bundle is not offered again."""
+        self._counters: tuple[processes.ProcessId | None, tuple[RouteCounters, ...]] = None, ()
+        """The process whose counters were read last, and the result."""
 
     async def restore(self) -> bool:
         """Adopt the running process, or start one from the files. Return False if there are none."""
@@ -126,11 +128,16 @@ class HAProxy:
 
     async def read_counters(self) -> tuple[RouteCounters, ...]:
         """Return the counters of the current routes, or nothing if HAProxy does not answer."""
+        process_id = self._process.id if self._process else None
         try:
             table = await self._get_api().read_counter_table()
         except ProxyError:
             return ()
-        return await threads.run_sync(parse_counters, table, self._map.entries)
+        counters = await threads.run_sync(parse_counters, table, self._map.entries)
+        if self._counters[0] == process_id:
+            counters = unwrap_counters(counters, self._counters[1])
+        self._counters = process_id, counters
+        return counters
 
     async def read_log(self, offset: int) -> LogChunk:
         """Return the newest lines of the log that follow `offset`, or nothing if the log cannot be read."""
