@@ -3,7 +3,8 @@
 Traefik is set up as its guide for Docker Swarm describes: a global service with a host-mode port, which finds the tasks
 through the Docker API and keeps connections to them open over an overlay network. Both proxies terminate TLS with the
 same ECDSA certificate, and neither writes an access log. The tasks are HAProxy processes that return a fixed response,
-so that they cost little. `h2load` sends the requests to all nodes at once.
+so that they cost little. `h2load` sends the requests to all nodes at once. It does not report requests
+that hang, which only lower the rate here; the part `endurance` counts them.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ HOST = "fast.example.com"
 PORTS = {"swarm": 443, "Traefik": 8443}
 PROTOCOLS = {"HTTP/1.1": ("--h1",), "HTTP/2": ()}
 CONNECTIONS_PER_NODE = 16
+MEMORY_KINDS = {"resident": "VmRSS:", "anonymous": "RssAnon:"}
+"""The keys in /proc/PID/status. Resident memory includes pages of the program's file, which the kernel can reclaim."""
 TASK_CONFIG = """\
 global
     nbthread 1
@@ -104,34 +107,41 @@ def run_load(nodes: Lab, proxy: str, protocol: str, seconds: int, rate: float = 
         clients.append(
             subprocess.Popen([*nodes.client.inside, "h2load", *options, *target], stdout=subprocess.PIPE, text=True)
         )
-    summaries = "".join(client.communicate()[0] for client in clients)
-    failed = sum(map(int, re.findall(r"(\d+) failed", summaries)))
+    try:
+        summaries = "".join(client.communicate(timeout=seconds + READY_S)[0] for client in clients)
+    finally:
+        for client in clients:
+            client.kill()
     # Each line has the start time, the status and the duration in microseconds.
     lines = [line.split() for log in logs.values() for line in log.read_text().splitlines()]
     times_ms = [int(duration) / 1000 for _, status, duration in lines if status == "200"]
+    # h2load counts a redirect as a success.
+    failed = max(sum(map(int, re.findall(r"(\d+) failed", summaries))), len(lines) - len(times_ms))
+    assert all(log.stat().st_size for log in logs.values()), f"{proxy} did not respond on every node:\n{summaries}"
     return LoadResult(
         len(times_ms) / seconds, statistics.median(times_ms), statistics.quantiles(times_ms, n=100)[98], failed
     )
 
 
-def measure_memory_mb(nodes: Lab, traefik: str) -> dict[str, float]:
-    """Return each proxy's resident memory per node, summed over its processes."""
-    programs = {Path(str(shutil.which("haproxy"))).name: "swarm", Path(traefik).name: "Traefik"}
+def measure_memory_mb(nodes: Lab, traefik: str) -> dict[tuple[str, str], float]:
+    """Return the memory per node, summed over a proxy's processes, for each proxy and each of `MEMORY_KINDS`."""
+    programs = {Path(str(shutil.which("haproxy"))).resolve().name: "swarm", Path(traefik).name: "Traefik"}
     proxies = set()
     for name, machine in nodes.on.items():
         proxies.add(("swarm", machine.run("readlink", "/proc/self/ns/net").strip()))
         inside = [*nodes.container(name, "traefik"), "readlink", "/proc/self/ns/net"]
         proxies.add(("Traefik", subprocess.check_output(inside, text=True).strip()))
-    totals: dict[str, float] = defaultdict(float)
+    totals: dict[tuple[str, str], float] = defaultdict(float)
     for process in Path("/proc").glob("[0-9]*"):
         try:
             proxy = programs.get((process / "exe").readlink().name, "")
             if (proxy, str((process / "ns/net").readlink())) in proxies:
-                resident_kib = int((process / "status").read_text().partition("VmRSS:")[2].split()[0])
-                totals[proxy] += resident_kib * 1024 / 1e6 / len(nodes.on)
+                status = (process / "status").read_text()
+                for kind, key in MEMORY_KINDS.items():
+                    totals[proxy, kind] += int(status.partition(key)[2].split()[0]) * 1024 / 1e6 / len(nodes.on)
         except OSError:  # the process has exited, or is a kernel thread
             continue
-    return totals
+    return dict(totals)  # a proxy that was not found must not count as 0 MB
 
 
 def compare_with_traefik(nodes: Lab, traefik: str, rounds: int, seconds: int) -> None:
@@ -153,7 +163,7 @@ def compare_with_traefik(nodes: Lab, traefik: str, rounds: int, seconds: int) ->
             # Latencies are comparable only at a rate that both proxies can sustain.
             rate = min(rates.values()) / 2
     for moment, memory_mb in (("before", idle_mb), ("after", measure_memory_mb(nodes, traefik))):
-        ours, theirs = memory_mb["swarm"], memory_mb["Traefik"]
-        print(
-            f"resident memory per node {moment} the load: {ours:.0f} MB, Traefik {theirs:.0f} MB ({ours / theirs:.2f})"
-        )
+        for kind in MEMORY_KINDS:
+            ours, theirs = memory_mb["swarm", kind], memory_mb["Traefik", kind]
+            figures = f"{ours:.0f} MB, Traefik {theirs:.0f} MB ({ours / theirs:.2f})"
+            print(f"{kind} memory per node {moment} the load: {figures}")

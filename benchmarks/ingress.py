@@ -9,7 +9,8 @@
 | `traefik` | request rate, 99th percentile and memory beside Traefik | no worse, and a third of the memory |
 | `hosts` | seconds until a route change is live on all nodes, with 1,000 hosts and certificates | under 1 s |
 
-Each part gets a new cluster in network namespaces without a route out. The exit code is 1 if a POST was lost.
+Each part gets a new cluster in network namespaces without a route out. The exit code is 1 if a POST was lost
+or a part could not finish. In that case the part's logs are kept, and the remaining parts still run.
 """
 
 from __future__ import annotations
@@ -17,13 +18,18 @@ from __future__ import annotations
 import argparse
 import json
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from attrs import evolve
 
@@ -43,7 +49,10 @@ PARTS = ("deploy", "endurance", "traefik", "hosts")
 NEEDS = ("own-engine", "haproxy", "pebble")
 HOST = "shop.example.com"
 HOSTS_PER_SERVICE = 50
-ISSUANCE_S_MAX = 1800
+ISSUANCE_S_MAX = 600
+"""Seconds to wait for all certificates of the part `hosts`. The route change is then measured with those that exist."""
+SLOW_MS = 1000
+"""The latency from which a POST is reported as slow. It is the time after which the proxy retries a connection."""
 POLL_INTERVAL_S = 0.01
 
 
@@ -129,11 +138,18 @@ def measure_endurance(nodes: Lab, ca: Pebble, sizes: argparse.Namespace) -> bool
     arguments = (str(ca.root), HOST, "/orders", str(sizes.requests), str(sizes.rate), *addresses)
     command = [*nodes.client.inside, sys.executable, "-m", "benchmarks._posts", *arguments]
     timeline: list[tuple[float, str]] = []
+    completed: Counter[str] = Counter()
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         try:
             for _, kind, number in steps:
                 timeline.append((time.time(), f"{kind} {number + 1}"))
-                kinds[kind][1](number)
+                try:
+                    kinds[kind][1](number)
+                except Exception:  # the requests that were sent so far are still worth reporting
+                    traceback.print_exc()
+                    print(f"{timeline[-1][1]} failed, so the remaining steps are skipped")
+                    break
+                completed[kind] += 1
             timeline.append((time.time(), "the time after the last step"))
             results = json.loads(client.communicate()[0])
         finally:
@@ -141,7 +157,7 @@ def measure_endurance(nodes: Lab, ca: Pebble, sizes: argparse.Namespace) -> bool
     executions = Counter(get_ledger(nodes).read_text().split())
     failed, duplicated = sum(results["failures"].values()), executions.total() - len(executions)
     latencies_ms = [latency_s * 1000 for latency_s in results["latencies_s"]]
-    print(", ".join(f"{kind}: {count}" for kind, (count, _) in kinds.items()), end="")
+    print(", ".join(f"{kind}: {completed[kind]} of {count}" for kind, (count, _) in kinds.items()), end="")
     print(f"; these took {timeline[-1][0] - timeline[0][0]:.0f} s of {time.time() - timeline[0][0]:.0f} s")
     print(
         f"{results['sent']:,} POSTs: {failed} failed, {results['hanging']} hung, {duplicated} ran twice; {len(executions):,} ran"
@@ -150,17 +166,21 @@ def measure_endurance(nodes: Lab, ca: Pebble, sizes: argparse.Namespace) -> bool
     print(
         f"latency: median {statistics.median(latencies_ms):.1f} ms, p99 {p99_ms:.1f} ms, worst {max(latencies_ms):.0f} ms"
     )
+    print(f"{sum(latency_ms >= SLOW_MS for latency_ms in latencies_ms)} POSTs took {SLOW_MS} ms or longer")
     during = Counter(
         max((step for step in timeline if step[0] <= at), default=timeline[0])[1] for at in results["failed_at"]
     )
     for text, count in (*results["failures"].items(), *((f"during {step}", count) for step, count in during.items())):
         print(f"{count:8} {text}")
-    return not (failed or results["hanging"] or duplicated)
+    # A ledger that misses requests would also miss their duplicates.
+    if unrecorded := max(0, len(latencies_ms) - len(executions)):
+        print(f"{unrecorded:8} succeeded, but are not in the tasks' ledger")
+    return completed.total() == len(steps) and not (failed or results["hanging"] or duplicated or unrecorded)
 
 
-def measure_route_change(nodes: Lab, ca: Pebble, host_count: int, rounds: int) -> None:
+def measure_route_change(nodes: Lab, ca: Pebble, host_count: int, rounds: int) -> bool:
     """Route many hosts, then add one path in each round. The time runs from the request on a manager's socket until every
-    node has answered for the new path.
+    node has answered for the new path. Return True if all hosts had certificates.
     """
     hosts, started_at = [f"site{number}.example.com" for number in range(host_count)], time.monotonic()
     for first in range(0, host_count, HOSTS_PER_SERVICE):
@@ -168,9 +188,14 @@ def measure_route_change(nodes: Lab, ca: Pebble, host_count: int, rounds: int) -
         routes = [word for host in hosts[first : first + HOSTS_PER_SERVICE] for word in ("--route", f"{host}/a:{port}")]
         server = (sys.executable, str(HERE / "shop.py"), port)
         nodes.run("svc", "create", "--name", f"sites{first}", *routes, "--detach", "--", *server)
+    served = []
     for host in hosts:
-        wait_until(lambda host=host: all(ca.client.list_serials(host, "/a")), f"{host} is served", ISSUANCE_S_MAX)
-    print(f"{host_count:,} hosts had certificates on all nodes after {time.monotonic() - started_at:.0f} s", flush=True)
+        remaining_s = started_at + ISSUANCE_S_MAX - time.monotonic()
+        with suppress(TimeoutError):
+            wait_until(lambda host=host: all(ca.client.list_serials(host, "/a")), f"{host} is served", remaining_s)
+            served.append(host)
+    elapsed_s = time.monotonic() - started_at
+    print(f"{len(served):,} of {host_count:,} hosts had certificates on all nodes after {elapsed_s:.0f} s")
     times_s = []
     with LocalClient(nodes.cluster.socket(NODES[0])) as manager:
         original = manager.ask(GetService("sites0"), timeout_s=READY_S).service.spec
@@ -185,6 +210,7 @@ def measure_route_change(nodes: Lab, ca: Pebble, host_count: int, rounds: int) -
                 time.sleep(POLL_INTERVAL_S)
             times_s.append(time.monotonic() - started_at)
     print(f"one route change is live on {len(nodes.on)} nodes: {format_times(times_s)}")
+    return served == hosts
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -212,30 +238,57 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
+def save_logs(nodes: Lab) -> None:
+    """Copy the logs of the daemons, the proxies and Pebble, which are otherwise deleted with the cluster."""
+    source, target = nodes.cluster.directory, Path(tempfile.mkdtemp(prefix="ingress-logs-"))
+    for log in (*source.glob("*/*.log"), *source.glob("pebble/log")):
+        shutil.copy(log, target / f"{log.parent.name}-{log.name}")
+    print(f"the logs are in {target}")
+
+
+def measure_part(part: str, nodes: Lab, ca: Pebble, arguments: argparse.Namespace) -> bool:
+    """Take the measurements of one part. Return False if a request was lost or a step failed."""
+    match part:
+        case "deploy":
+            measure_deploy(nodes, ca, arguments.rounds)
+        case "endurance":
+            return measure_endurance(nodes, ca, arguments)
+        case "traefik":
+            compare_with_traefik(nodes, str(Path(arguments.traefik).resolve()), arguments.rounds, arguments.seconds)
+        case "hosts":
+            return measure_route_change(nodes, ca, arguments.hosts, arguments.rounds)
+    return True
+
+
 def run_part(part: str, arguments: argparse.Namespace) -> bool:
-    """Run one part in a new cluster. Return False if it lost a request."""
+    """Run one part in a new cluster. Return False if it lost a request or could not finish."""
     unmet = next(filter(None, map(explain_unmet, NEEDS)), "")
     if part == "traefik" and not (arguments.traefik and shutil.which("h2load")):
         unmet = unmet or "it needs Traefik (--traefik PATH) and h2load (apt-get install nghttp2-client)"
     if unmet:
         print(f"{part}: not measured: {unmet}")
         return True
-    with lab(None if part == "hosts" else build_busybox, "docker") as nodes, run_pebble(nodes) as ca:
-        match part:
-            case "deploy":
-                measure_deploy(nodes, ca, arguments.rounds)
-            case "endurance":
-                return measure_endurance(nodes, ca, arguments)
-            case "traefik":
-                compare_with_traefik(nodes, arguments.traefik, arguments.rounds, arguments.seconds)
-            case "hosts":
-                measure_route_change(nodes, ca, arguments.hosts, arguments.rounds)
-    return True
+    is_success = False
+    try:
+        with lab(None if part == "hosts" else build_busybox, "docker") as nodes:
+            try:
+                with run_pebble(nodes) as ca:
+                    is_success = measure_part(part, nodes, ca, arguments)
+            finally:
+                if not is_success:
+                    save_logs(nodes)
+    except Exception:  # each part has its own cluster, so the others can still be measured
+        traceback.print_exc()
+        print(f"{part}: did not finish")
+        return False
+    return is_success
 
 
 def main() -> int:
     """Run the selected parts and return the exit code."""
     arguments = parse_arguments()
+    sys.stdout.reconfigure(line_buffering=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the cluster, as Ctrl-C does
     results = [run_part(part, arguments) for part in arguments.parts or PARTS]
     return 0 if all(results) else 1
 
