@@ -104,7 +104,13 @@ def _is_update_unfinished(view: StoreView, service: Service) -> bool:
     if service.update_status is not None:
         return service.update_status.state in (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)
     before = None if service.previous is None else view.revision(service.id, service.previous)
-    return before is not None and not can_keep_tasks(before.spec, service.spec)
+    if before is None or can_keep_tasks(before.spec, service.spec):
+        return False
+    if not can_keep_tasks(evolve(before.spec, routes=service.spec.routes), service.spec):
+        return True
+    # Only a routed port is new. Tasks of an even older revision may still serve it, and then no update will start.
+    specs = (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_live)
+    return any(spec is None or not can_keep_tasks(spec, service.spec) for spec in specs)
 
 
 def build_next_revision(

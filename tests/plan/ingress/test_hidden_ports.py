@@ -56,6 +56,18 @@ def test_route_changes_that_need_no_new_port_replace_no_task(routes: tuple[str, 
     assert set(list_hidden_ports(world.service().spec)) == served
 
 
+def test_rollback_undoes_the_last_route_change_after_one_that_had_no_task_to_replace() -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80")
+    tasks = world.running_ids()
+    world.converge("web")
+    world.converge("web", "a.test:80")
+    assert world.running_ids() == tasks
+    world.converge("web", "a.test:80", "b.test:80")
+    world.roll_back()
+    assert [route.host for route in world.service().spec.routes] == ["a.test"]
+
+
 def test_route_to_a_new_port_replaces_tasks_and_the_plan_says_so() -> None:
     world = RouteWorld()
     world.converge("web", "a.test:80")
