@@ -11,6 +11,8 @@ from swarm.ports.clock import Clock
 
 SKEW_TOLERANCE_S = 60.0
 """The difference between two clocks that is ignored. It covers the header's resolution and the time in transit."""
+SKEW_S_MAX = 2 * 365 * 86_400.0
+"""The largest difference that is believed. A host whose clock was further off would refuse the CA's TLS certificate."""
 
 
 class CaClock:
@@ -32,8 +34,10 @@ class CaClock:
 
     def observe(self, date: float | None) -> None:
         """Note a response from the CA. `date` is None if the response did not tell the time."""
-        offset_s = 0.0 if date is None else date - self._clock.now()
-        self._offset_s = offset_s if abs(offset_s) >= SKEW_TOLERANCE_S else 0.0
+        if date is not None and abs(offset_s := date - self._clock.now()) <= SKEW_S_MAX:
+            self._offset_s = offset_s if abs(offset_s) >= SKEW_TOLERANCE_S else 0.0
+        elif not self.is_synchronized:  # after a jump, the old offset means nothing
+            self._offset_s = 0.0
         self._origin = self._measure_origin()
 
     def _measure_origin(self) -> float:

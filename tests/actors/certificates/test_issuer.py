@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from email.utils import formatdate
 from functools import partial, wraps
 from typing import Any
 
@@ -22,6 +23,7 @@ from tests.actors.certificates.harness import ADDRESS, HOST, Harness, run_harnes
 from tests.actors.certificates.year import simulate_year
 
 OTHER_ADDRESS = "198.51.100.9"
+CA_HOST = "acme-v02.api.letsencrypt.org"
 
 
 def scenario(function: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -140,7 +142,7 @@ async def test_missing_dns_is_checked_without_writes_and_ordered_hourly(harness:
 async def test_outage_of_the_ca_replaces_the_note_about_dns_and_backs_off(harness: Harness = NO_HARNESS) -> None:
     await harness.route(HOST, has_dns=False)
     await trio.sleep(1)
-    del harness.internet.servers["acme-v02.api.letsencrypt.org"]
+    del harness.internet.servers[CA_HOST]
     harness.internet.records[HOST] = (ADDRESS,)
     await trio.sleep(HOUR_S)
     assert "cannot reach the CA" in harness.get().problem and harness.get().failures <= 10
@@ -239,7 +241,7 @@ async def test_malformed_response_is_a_problem_and_not_a_crash(body: bytes, harn
         response = await harness.ca.serve(request)
         return evolve(response, body=body) if "/order/" in request.url else response
 
-    harness.internet.servers["acme-v02.api.letsencrypt.org"] = serve
+    harness.internet.servers[CA_HOST] = serve
     await harness.route(HOST)
     await trio.sleep(2)
     assert harness.get().problem_kind is CertificateProblem.CA_ERROR
@@ -370,6 +372,36 @@ async def test_many_new_hosts_are_paced_and_written_a_few_times_each(harness: Ha
     await trio.sleep(1500)
     assert len(harness.ca.certificates) == 300, "each of the six domains has had 50"
     assert harness.count_writes() < 4 * len(hosts)
+
+
+def replace_dates(harness: Harness, date: str) -> None:
+    async def serve(request: InternetRequest) -> InternetResponse:
+        response = await harness.ca.serve(request)
+        return evolve(response, headers={**response.headers, "date": date})
+
+    harness.internet.servers[CA_HOST] = serve
+
+
+@scenario
+async def test_one_date_in_the_past_does_not_postpone_renewal(harness: Harness = NO_HARNESS) -> None:
+    harness.ca.has_renewal_info, harness.ca.lifetime_s = False, 160 * HOUR_S
+    await obtain_certificate(harness)
+    replace_dates(harness, formatdate(harness.now() - 30 * DAY_S, usegmt=True))
+    harness.elect()
+    await trio.sleep(5)
+    harness.internet.servers[CA_HOST] = harness.ca.serve
+    await trio.sleep(110 * HOUR_S)
+    assert len(harness.ca.certificates) == 2
+
+
+@pytest.mark.parametrize("date", ["", "Thu, 01 Jan 1970 00:00:00 GMT", "Fri, 31 Dec 9999 23:59:59 GMT"])
+@scenario
+async def test_missing_or_absurd_date_keeps_the_known_time(date: str, harness: Harness = NO_HARNESS) -> None:
+    harness.ca.lifetime_s, harness.clock.skew_s = 160 * HOUR_S, 100 * DAY_S
+    await obtain_certificate(harness)
+    replace_dates(harness, date)
+    await trio.sleep(100 * HOUR_S)
+    assert len(harness.ca.orders) == 2 and not harness.get().problem
 
 
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
