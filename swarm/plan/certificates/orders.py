@@ -163,7 +163,9 @@ def record_failure(
         delay_s = compute_backoff_delay_s(REFUSAL_RETRY_DELAY_S, limit_s, failures)
     else:
         delay_s = compute_backoff_delay_s(OUTAGE_RETRY_DELAY_S, HOUR_S, failures)
-    delay_s = max(delay_s, min(error.retry_after_s, WEEK_S))
+    # A refused request costs nothing, whereas a delay that outlasts the certificate takes the site down.
+    retry_after_s_max = max(HOUR_S, (record.not_after - now) / 2) if now < record.not_after else WEEK_S
+    delay_s = max(delay_s, min(error.retry_after_s, retry_after_s_max, WEEK_S))
     record = evolve(
         record if lacks_dns else set_problem(record, problem),  # without DNS, the failure was expected
         failures=failures,

@@ -404,5 +404,19 @@ async def test_missing_or_absurd_date_keeps_the_known_time(date: str, harness: H
     assert len(harness.ca.orders) == 2 and not harness.get().problem
 
 
+@scenario
+async def test_long_retry_after_does_not_outlast_the_certificate(harness: Harness = NO_HARNESS) -> None:
+    async def refuse(resource: str) -> None:
+        if resource == "new-order":
+            harness.ca.before = None
+            raise RefusedError(503, "serverInternal", "down for maintenance", 30 * DAY_S)
+
+    harness.ca.lifetime_s = 160 * HOUR_S
+    await obtain_certificate(harness)
+    harness.ca.before = refuse
+    await trio.sleep(150 * HOUR_S)
+    assert harness.ca.before is None and len(harness.ca.certificates) == 2
+
+
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
     run_harness(partial(simulate_year, hosts=2, days=365, lifetime_s=64 * DAY_S))
