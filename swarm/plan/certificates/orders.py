@@ -91,7 +91,7 @@ def start_order(
     url = settings.acme_url
     if problem is None:
         record = _apply_passed_check(record)
-    is_renewal = record.directory_url == url and now < record.not_after
+    is_renewal = record.directory_url == url and now < record.not_before + rate_limits.RENEWAL_EXEMPTION_S
     limits = rate_limits.list_order_limits(url, host, is_renewal=is_renewal, is_doubtful=problem is not None)
     checked = [*limits, rate_limits.get_failure_limit(url, host)]
     wait_s, limit = max(

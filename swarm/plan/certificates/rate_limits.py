@@ -21,6 +21,8 @@ from swarm.model.store.view import StoreView
 HOUR_S, DAY_S, WEEK_S = 3600.0, 86_400.0, 604_800.0
 MARGIN_S = 300.0
 """Seconds by which a bucket refills later than the CA's, which takes its token only when the request arrives."""
+RENEWAL_EXEMPTION_S = 120 * DAY_S
+"""Seconds after an issuance during which Let's Encrypt counts another order as a renewal, even after the expiry."""
 _SECOND_LEVEL_LABELS = ("ac", "co", "com", "edu", "go", "gov", "ltd", "me", "ne", "net", "or", "org", "plc", "sch")
 
 

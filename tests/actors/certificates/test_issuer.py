@@ -418,5 +418,18 @@ async def test_long_retry_after_does_not_outlast_the_certificate(harness: Harnes
     assert harness.ca.before is None and len(harness.ca.certificates) == 2
 
 
+@scenario
+async def test_expired_certificates_are_exempt_from_the_limit_per_domain(harness: Harness = NO_HARNESS) -> None:
+    harness.ca.lifetime_s = 160 * HOUR_S
+    hosts = [f"h{number}.example.com" for number in range(LIMITS["domain"][0] + 1)]
+    await harness.route(*hosts)
+    await trio.sleep(4 * HOUR_S)
+    harness.stop_leader()
+    await trio.sleep(10 * DAY_S)
+    harness.elect()
+    await trio.sleep(60)
+    assert all(harness.get(host).not_after > harness.now() for host in hosts)
+
+
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
     run_harness(partial(simulate_year, hosts=2, days=365, lifetime_s=64 * DAY_S))
