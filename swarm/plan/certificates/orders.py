@@ -92,7 +92,8 @@ def start_order(
     if problem is None:
         record = _apply_passed_check(record)
     is_renewal = record.directory_url == url and now < record.not_before + rate_limits.RENEWAL_EXEMPTION_S
-    limits = rate_limits.list_order_limits(url, host, is_renewal=is_renewal, is_doubtful=problem is not None)
+    is_doubtful = problem is not None or record.failures > 0
+    limits = rate_limits.list_order_limits(url, host, is_renewal=is_renewal, is_doubtful=is_doubtful)
     checked = [*limits, rate_limits.get_failure_limit(url, host)]
     wait_s, limit = max(
         ((rate_limits.compute_token_wait_s(view, each, now), each) for each in checked), key=lambda pair: pair[0]

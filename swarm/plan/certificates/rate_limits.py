@@ -64,7 +64,7 @@ def get_failure_limit(directory_url: str, host: str) -> RateLimit:
 def list_order_limits(directory_url: str, host: str, *, is_renewal: bool, is_doubtful: bool = False) -> list[RateLimit]:
     """Return the limits from which a new order takes a token.
 
-    Orders whose check has failed (`is_doubtful`) leave half of the account's tokens to the hosts that are ready.
+    After a failed check or order (`is_doubtful`), a host leaves half of the account's tokens to the other hosts.
     """
     if directory_url != LETS_ENCRYPT_URL:
         return []

@@ -14,7 +14,7 @@ from attrs import evolve
 from swarm.actors.certificates import worker
 from swarm.model.certificates import CertificateProblem
 from swarm.model.changes import Update
-from swarm.plan.certificates import requests
+from swarm.plan.certificates import rate_limits, requests
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, RefusedError
 from swarm.testing.doubles.certificate_signer import make_test_key
@@ -429,6 +429,26 @@ async def test_expired_certificates_are_exempt_from_the_limit_per_domain(harness
     harness.elect()
     await trio.sleep(60)
     assert all(harness.get(host).not_after > harness.now() for host in hosts)
+
+
+@scenario
+async def test_hosts_that_the_ca_refuses_leave_orders_for_others(
+    monkeypatch: pytest.MonkeyPatch, harness: Harness = NO_HARNESS
+) -> None:
+    list_limits = rate_limits.list_order_limits
+
+    def shrink_limits(*arguments: Any, **keywords: Any) -> list[rate_limits.RateLimit]:
+        limits = list_limits(*arguments, **keywords)
+        return [
+            evolve(each, count=10, reserve=each.reserve // 30) if each.bucket_id == "orders" else each
+            for each in limits
+        ]
+
+    monkeypatch.setattr(rate_limits, "list_order_limits", shrink_limits)
+    harness.ca.caa_excluded.add("example.org")
+    await harness.route(*[f"h{number}.example.org" for number in range(8)])
+    await trio.sleep(3 * HOUR_S)
+    await obtain_certificate(harness)
 
 
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
