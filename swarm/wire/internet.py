@@ -18,7 +18,7 @@ from swarm.http.values import Response
 from swarm.ports import threads
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse, NoRouteError
 
-LOOKUPS_MAX = 16
+LOOKUPS_MAX = 64
 """The maximum number of concurrent lookups. Lookups that hang must not use up the threads of the rest of the daemon."""
 _NO_ADDRESS_ERRORS = {socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)}
 _NO_ROUTE_ERRORS = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)

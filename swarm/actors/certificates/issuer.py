@@ -2,6 +2,9 @@
 
 The hosts wait in a heap, ordered by the time of their next step. A change in the store wakes only the hosts that it
 affects, so the cost follows what is due and not the number of hosts. A host never has two jobs at once.
+
+Hosts that only repeat a failed check have a heap of their own, and get at most half of the jobs. A deployer can route
+thousands of names that never answer, and their timeouts must not delay the other hosts.
 """
 
 from __future__ import annotations
@@ -49,7 +52,11 @@ class CertificateIssuer(Actor):
         """The monotonic time of each waiting host's next step. A running host has an entry if it was woken meanwhile."""
         self._heap: list[tuple[float, str]] = []
         """The entries of `_due`, along with outdated ones, which are skipped."""
+        self._recheck_heap: list[tuple[float, str]] = []
+        """The heap for hosts that have no certificate and whose last check failed."""
         self._running: set[str] = set()
+        self._rechecking: set[str] = set()
+        """The running hosts that came from `_recheck_heap`."""
         self._wakeup = trio.Event()
         self._is_cleaning = False
 
@@ -96,20 +103,31 @@ class CertificateIssuer(Actor):
         """Run the host's next step at the given time, unless it is due earlier."""
         if at < self._due.get(host, inf):
             self._due[host] = at
-            heapq.heappush(self._heap, (at, host))
+            record = self._ports.view().certificates.get(host)
+            is_recheck = record is not None and record.awaits_check and not (record.chain or record.is_requested)
+            heapq.heappush(self._recheck_heap if is_recheck else self._heap, (at, host))
             self._wakeup.set()
 
     async def _dispatch_steps(self) -> None:
         while True:
-            while self._heap and self._heap[0][0] <= trio.current_time() and len(self._running) < JOBS_MAX:
-                at, host = heapq.heappop(self._heap)
+            while (heap := self._choose_heap()) and heap[0][0] <= trio.current_time():
+                at, host = heapq.heappop(heap)
                 if self._due.get(host) == at and host not in self._running:
                     del self._due[host]
                     self._running.add(host)
+                    if heap is self._recheck_heap:
+                        self._rechecking.add(host)
                     self.job(self._run_step, host)
             self._wakeup = trio.Event()
-            with trio.move_on_at(self._heap[0][0] if self._heap and len(self._running) < JOBS_MAX else inf):
+            with trio.move_on_at(heap[0][0] if heap else inf):
                 await self._wakeup.wait()
+
+    def _choose_heap(self) -> list[tuple[float, str]]:
+        """Return the heap with the earliest step for which a job is free, or an empty list."""
+        if len(self._running) >= JOBS_MAX:
+            return []
+        heaps = (self._heap, self._recheck_heap) if len(self._rechecking) < JOBS_MAX // 2 else (self._heap,)
+        return min(heaps, key=lambda heap: heap[0][0] if heap else inf)
 
     async def _run_step(self, host: str) -> None:
         try:
@@ -118,6 +136,7 @@ class CertificateIssuer(Actor):
             log.debug("certificate of %s: cannot write to the store: %s", host, error.text)
             delay_s = STORE_RETRY_DELAY_S
         self._running.remove(host)
+        self._rechecking.discard(host)
         if self._due.pop(host, None) is not None:  # the store changed during the step
             delay_s = 0.0
         if delay_s == inf:

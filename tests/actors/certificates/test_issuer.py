@@ -11,14 +11,14 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.certificates import worker
+from swarm.actors.certificates import issuer, worker
 from swarm.model.certificates import CertificateProblem
 from swarm.model.changes import Update
 from swarm.plan.certificates import rate_limits, requests
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, RefusedError
 from swarm.testing.doubles.certificate_signer import make_test_key
-from swarm.testing.doubles.internet import Server
+from swarm.testing.doubles.internet import Server, SimInternet
 from tests.actors.certificates.harness import ADDRESS, HOST, Harness, run_harness
 from tests.actors.certificates.year import simulate_year
 
@@ -448,6 +448,22 @@ async def test_hosts_that_the_ca_refuses_leave_orders_for_others(
     harness.ca.caa_excluded.add("example.org")
     await harness.route(*[f"h{number}.example.org" for number in range(8)])
     await trio.sleep(3 * HOUR_S)
+    await obtain_certificate(harness)
+
+
+@scenario
+async def test_hosts_that_never_answer_do_not_delay_others(
+    monkeypatch: pytest.MonkeyPatch, harness: Harness = NO_HARNESS
+) -> None:
+    async def hang_for_dead_hosts(host: str) -> tuple[str, ...]:
+        if host != HOST:
+            await trio.sleep_forever()
+        return (ADDRESS,)
+
+    monkeypatch.setattr(issuer, "JOBS_MAX", 4)
+    monkeypatch.setattr(SimInternet, "resolve", lambda _, host: hang_for_dead_hosts(host))
+    await harness.route(*[f"h{number}.example.org" for number in range(40)])
+    await trio.sleep(305)
     await obtain_certificate(harness)
 
 
