@@ -28,7 +28,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import orders, steps
-from swarm.plan.certificates.address_check import CHECK_INTERVAL_S, evaluate_probes
+from swarm.plan.certificates.address_check import CHECK_INTERVAL_S, drop_private_addresses, evaluate_probes
 from swarm.plan.certificates.problems import AcmeError, Problem, explain_acme_error
 from swarm.plan.certificates.rate_limits import TokenQueues, list_obsolete_buckets
 from swarm.plan.certificates.renewal import WINDOW_POLL_S, WINDOW_POLL_S_MIN, choose_renewal
@@ -219,11 +219,21 @@ class CertificateWorker:
     def _list_node_addresses(self) -> set[str]:
         return {node.status.address for node in self._view().nodes()}
 
+    def _filter_addresses(self, addresses: Sequence[str]) -> Sequence[str]:
+        """Return the addresses that the leader may contact. Private ones matter only to a private CA."""
+        if not addresses or steps.get_settings(self._view()).acme_root:
+            return addresses
+        return drop_private_addresses(addresses, self._list_node_addresses())
+
     async def _check_addresses(self, host: str, client: AcmeClient) -> tuple[Sequence[str], Problem | None]:
-        """Return the host's addresses, and the reason why the CA could probably not validate the host."""
+        """Return the addresses that were checked, and the reason why the CA could probably not validate the host."""
         internet, http_port = self._ports.internet, steps.get_settings(self._view()).http_port
         proxy_problem = await self._ports.wait_for_proxies(host)
-        addresses = await probes.resolve_host(internet, host)
+        resolved = await probes.resolve_host(internet, host)
+        addresses = self._filter_addresses(resolved)
+        if resolved and not addresses:
+            # With split-horizon DNS or an entry in /etc/hosts, the CA sees other addresses, so it has to decide.
+            return (), Problem(CertificateProblem.NO_PROXY, proxy_problem) if proxy_problem else None
         token, thumbprint = (
             encode_base64url(self._ports.entropy.bytes(TOKEN_BYTES)),
             self._get_account(client).thumbprint,
@@ -327,7 +337,8 @@ class CertificateWorker:
     # --- hosts that have a certificate -----------------------------------------------------------------------------
     async def _monitor(self, host: str, timers: HostTimers) -> None:
         if trio.current_time() >= timers.redirect_at:
-            has_loop = await self._probe_redirects(host, await probes.resolve_host(self._ports.internet, host), timers)
+            addresses = self._filter_addresses(await probes.resolve_host(self._ports.internet, host))
+            has_loop = await self._probe_redirects(host, addresses, timers)
             await self._commit_for_step(
                 host, StepKind.MONITOR, lambda view, now: orders.record_redirect_check(view, host, has_loop, now)
             )

@@ -24,6 +24,11 @@ _METADATA_ADDRESSES = frozenset(
     map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254", "fd20:ce::254"))
 )
 """The addresses of cloud providers' metadata services that are not link-local."""
+_PRIVATE_RANGES = tuple(
+    map(
+        ip_network, ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1", "fc00::/7")
+    )
+)
 _NAT64_RANGE = ip_network("64:ff9b::/96")
 
 
@@ -50,10 +55,25 @@ class ProbeResult:
 
 def is_forbidden_address(text: str) -> bool:
     """Return True for the addresses that the check never contacts: link-local, metadata, multicast and unspecified."""
+    address = _parse_destination(text)
+    return address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA_ADDRESSES
+
+
+def _parse_destination(text: str) -> IPv4Address | IPv6Address:
+    """Parse an address. Return the IPv4 address inside it if that is where a connection would lead."""
     address = ip_address(text)
     if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64_RANGE):
-        address = IPv4Address(address.packed[-4:])
-    return address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA_ADDRESSES
+        return IPv4Address(address.packed[-4:])
+    return address
+
+
+def drop_private_addresses(addresses: Iterable[str], node_addresses: Collection[str]) -> list[str]:
+    """Return the addresses without the loopback and private ones, except for those of the nodes."""
+    return [
+        address
+        for address in addresses
+        if address in node_addresses or not any(_parse_destination(address) in each for each in _PRIVATE_RANGES)
+    ]
 
 
 def select_addresses(addresses: Iterable[str]) -> list[str]:

@@ -467,5 +467,26 @@ async def test_hosts_that_never_answer_do_not_delay_others(
     await obtain_certificate(harness)
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1", "10.1.2.3", "fd00::7", "::ffff:192.168.0.1"])
+@pytest.mark.parametrize("has_private_ca", [False, True])
+@scenario
+async def test_private_address_is_contacted_only_with_a_private_ca(
+    address: str, has_private_ca: bool, harness: Harness = NO_HARNESS
+) -> None:
+    contacted: list[str] = []
+
+    def respond(request: InternetRequest) -> InternetResponse:
+        contacted.append(request.url)
+        return InternetResponse(418)
+
+    if has_private_ca:
+        await harness.configure(acme_root=harness.ca.signer.root)
+    harness.ca.internet = SimInternet({HOST: (ADDRESS,)}, dict(harness.internet.servers))  # split-horizon DNS
+    harness.internet.records[HOST], harness.internet.servers[address] = (address,), make_server(respond)
+    await harness.route(HOST, has_dns=False)
+    await trio.sleep(10)
+    assert (bool(contacted), bool(harness.get().chain)) == (has_private_ca, not has_private_ca)
+
+
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
     run_harness(partial(simulate_year, hosts=2, days=365, lifetime_s=64 * DAY_S))
