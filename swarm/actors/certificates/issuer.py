@@ -24,7 +24,7 @@ from swarm.model.errors import SwarmError
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Service
 from swarm.model.store.view import StoreView
-from swarm.plan.certificates.steps import list_covered_hosts
+from swarm.plan.certificates.steps import list_covered_hosts, needs_cleanup
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.turn import Turn
 
@@ -38,7 +38,7 @@ SLEEP_S_MAX = 6 * 3600.0
 STORE_RETRY_DELAY_S = 2.0
 STARTUP_SPREAD_S = 600.0
 """Seconds over which a new leader spreads its first periodic requests for the hosts that have a certificate."""
-BUCKET_CLEANUP_INTERVAL_S = 3600.0
+CLEANUP_INTERVAL_S = 3600.0
 
 
 class CertificateIssuer(Actor):
@@ -72,9 +72,9 @@ class CertificateIssuer(Actor):
             self._wake_all(view)
         for event in committed.events:
             self._handle_event(view, event)
-        if view.certificates.list_buckets() and not self._is_cleaning:
+        if needs_cleanup(view) and not self._is_cleaning:
             self._is_cleaning = True
-            self.job(self._clean_buckets)
+            self.job(self._clean_store)
 
     def _handle_event(self, view: StoreView, event: Event) -> None:
         match event.before, event.after:
@@ -146,13 +146,13 @@ class CertificateIssuer(Actor):
             self._schedule(host, trio.current_time() + (min(max(delay_s, 0.01), SLEEP_S_MAX) if delay_s > 0 else 0.0))
         self._wakeup.set()
 
-    async def _clean_buckets(self) -> None:
-        while self._ports.view().certificates.list_buckets():
-            await trio.sleep(BUCKET_CLEANUP_INTERVAL_S)
+    async def _clean_store(self) -> None:
+        while needs_cleanup(self._ports.view()):
+            await trio.sleep(CLEANUP_INTERVAL_S)
             try:
-                await self._worker.delete_obsolete_buckets()
+                await self._worker.clean_store()
             except SwarmError as error:
-                log.debug("cannot delete rate limit buckets: %s", error.text)
+                log.debug("cannot delete obsolete certificates and rate limit buckets: %s", error.text)
         self._is_cleaning = False
 
 

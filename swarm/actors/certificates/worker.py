@@ -47,8 +47,8 @@ ORDERS_MAX = 8
 REDIRECT_CHECK_INTERVAL_S = 3600.0
 SYNCHRONIZE_RETRY_DELAY_S = 600.0
 TOKEN_BYTES = 32
-BUCKET_DELETIONS_MAX = 5000
-"""The maximum number of buckets that one transaction deletes."""
+DELETIONS_MAX = 5000
+"""The maximum number of buckets or certificates that one transaction deletes."""
 
 Decision: TypeAlias = Callable[[StoreView, Instant], Transaction]
 
@@ -117,9 +117,11 @@ class CertificateWorker:
                     await self._continue_order(host, timers)
         return 0.0
 
-    async def delete_obsolete_buckets(self) -> None:
+    async def clean_store(self) -> None:
+        """Delete the surplus certificates and the buckets that are full."""
+        await self._commit(lambda view, now: tuple(steps.list_surplus_certificates(view)[:DELETIONS_MAX]))
         if self._clock.is_synchronized or not self._view().routes.has_routes:
-            await self._commit(lambda view, now: tuple(list_obsolete_buckets(view, now)[:BUCKET_DELETIONS_MAX]))
+            await self._commit(lambda view, now: tuple(list_obsolete_buckets(view, now)[:DELETIONS_MAX]))
 
     async def _commit(self, decide: Decision) -> None:
         # Hosts share buckets. Deciding under the lock keeps their transactions from conflicting with each other.

@@ -28,6 +28,8 @@ from swarm.plan.certificates.rate_limits import HOUR_S, get_failure_limit, take_
 
 CLOCK_TOLERANCE_S = 600.0
 """Seconds by which a record may be dated in the future before its backoff is attributed to a wrong clock."""
+UNROUTED_CERTIFICATES_MAX = 5000
+"""The number of automatic certificates that are kept for hosts without a route. Each takes about 4 KB on every manager."""
 _PRIVATE_SUFFIXES = (".local", ".localhost", ".internal", ".home.arpa")
 
 
@@ -169,6 +171,19 @@ def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant)
         reason = find_unorderable_reason(host, get_settings(view).acme_url)
         return set_problem(record, Problem(CertificateProblem.NEEDS_CUSTOM, reason))
     return record
+
+
+def needs_cleanup(view: StoreView) -> bool:
+    """Return True if the store may come to hold obsolete buckets or surplus certificates."""
+    return bool(view.certificates.list_buckets()) or len(view.certificates.all()) > UNROUTED_CERTIFICATES_MAX
+
+
+def list_surplus_certificates(view: StoreView) -> list[Delete]:
+    """Return the deletions that keep the automatic certificates without a route within their limit, oldest first."""
+    automatic = (each for each in view.certificates.all() if each.chain and not each.is_custom)
+    unrouted = [each for each in automatic if not is_routed_with_tls(view, each.host)]
+    unrouted.sort(key=lambda each: each.not_after)
+    return [Delete(Kind.CERTIFICATE, each.host, each.version) for each in unrouted[:-UNROUTED_CERTIFICATES_MAX]]
 
 
 def is_in_use(view: StoreView, record: HostCertificate) -> bool:

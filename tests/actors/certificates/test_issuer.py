@@ -14,7 +14,7 @@ from attrs import evolve
 from swarm.actors.certificates import issuer, worker
 from swarm.model.certificates import CertificateProblem
 from swarm.model.changes import Update
-from swarm.plan.certificates import rate_limits, requests
+from swarm.plan.certificates import rate_limits, requests, steps
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, RefusedError
 from swarm.testing.doubles.certificate_signer import make_test_key
@@ -486,6 +486,23 @@ async def test_private_address_is_contacted_only_with_a_private_ca(
     await harness.route(HOST, has_dns=False)
     await trio.sleep(10)
     assert (bool(contacted), bool(harness.get().chain)) == (has_private_ca, not has_private_ca)
+
+
+@scenario
+async def test_oldest_certificates_without_a_route_are_deleted_beyond_the_limit(
+    monkeypatch: pytest.MonkeyPatch, harness: Harness = NO_HARNESS
+) -> None:
+    monkeypatch.setattr(steps, "UNROUTED_CERTIFICATES_MAX", 2)
+    await harness.configure(acme_url=FakeAcmeCa(harness.internet, harness.now, "https://private.test/directory").url)
+    await set_custom(harness, "custom.example.net")
+    await obtain_certificate(harness)
+    previews = [f"pr{number}.example.org" for number in range(4)]
+    for host in previews:
+        await harness.route(host)
+        await trio.sleep(2 * HOUR_S)
+        await harness.unroute(host)
+    await trio.sleep(HOUR_S + 1)
+    assert [each.host for each in harness.store.certificates.all()] == ["custom.example.net", HOST, *previews[2:]]
 
 
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
