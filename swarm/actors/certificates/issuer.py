@@ -18,6 +18,7 @@ import trio
 
 from swarm.actors.certificates.worker import CertificatePorts, CertificateWorker, HostTimers
 from swarm.actors.store.messages import Committed, WatchStore
+from swarm.backoff import compute_backoff_delay_s
 from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.errors import SwarmError
@@ -35,7 +36,9 @@ JOBS_MAX = 64
 """The maximum number of hosts whose steps run at once. Most of a step is spent waiting for a host that does not answer."""
 SLEEP_S_MAX = 6 * 3600.0
 """The longest time for which a host sleeps. Sleeps use the monotonic clock, which stands still in a suspended machine."""
-STORE_RETRY_DELAY_S = 2.0
+STORE_RETRY_DELAY_S, STORE_RETRY_DELAY_S_MAX = 2.0, 60.0
+STORE_FAILURES_BEFORE_WARNING = 5
+"""The number of consecutive failed writes at which a warning is logged. A few are normal during an election."""
 STARTUP_SPREAD_S = 600.0
 """Seconds over which a new leader spreads its first periodic requests for the hosts that have a certificate."""
 CLEANUP_INTERVAL_S = 3600.0
@@ -130,11 +133,15 @@ class CertificateIssuer(Actor):
         return min(heaps, key=lambda heap: heap[0][0] if heap else inf)
 
     async def _run_step(self, host: str) -> None:
+        timers = self._timers.setdefault(host, HostTimers())
         try:
-            delay_s = await self._worker.run_step(host, self._timers.setdefault(host, HostTimers()))
+            delay_s = await self._worker.run_step(host, timers)
+            timers.store_failures = 0
         except SwarmError as error:
-            log.debug("certificate of %s: cannot write to the store: %s", host, error.text)
-            delay_s = STORE_RETRY_DELAY_S
+            timers.store_failures += 1
+            level = logging.WARNING if timers.store_failures == STORE_FAILURES_BEFORE_WARNING else logging.DEBUG
+            log.log(level, "cannot store the state of the certificate of %s: %s", host, error.text)
+            delay_s = compute_backoff_delay_s(STORE_RETRY_DELAY_S, STORE_RETRY_DELAY_S_MAX, timers.store_failures)
         self._running.remove(host)
         self._rechecking.discard(host)
         if self._due.pop(host, None) is not None:  # the store changed during the step

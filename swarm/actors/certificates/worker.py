@@ -74,6 +74,8 @@ class HostTimers:
     check_at: float = 0.0
     window_at: float = 0.0
     redirect_at: float = 0.0
+    store_failures: int = 0
+    """The number of consecutive steps whose write has failed, which determines the delay before the next one."""
 
 
 class CertificateWorker:

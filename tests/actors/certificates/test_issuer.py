@@ -14,6 +14,7 @@ from attrs import evolve
 from swarm.actors.certificates import issuer, worker
 from swarm.model.certificates import CertificateProblem
 from swarm.model.changes import Update
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.plan.certificates import rate_limits, requests, steps
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, RefusedError
@@ -503,6 +504,28 @@ async def test_oldest_certificates_without_a_route_are_deleted_beyond_the_limit(
         await harness.unroute(host)
     await trio.sleep(HOUR_S + 1)
     assert [each.host for each in harness.store.certificates.all()] == ["custom.example.net", HOST, *previews[2:]]
+
+
+@scenario
+async def test_lasting_refusal_by_the_store_is_logged_and_retried_slowly(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, harness: Harness = NO_HARNESS
+) -> None:
+    attempts: list[object] = []
+
+    async def refuse(*arguments: object) -> None:
+        attempts.append(arguments)
+        raise SwarmError(ErrorCode.PRECONDITION, "a manager is too old")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(worker.CertificateWorker, "_commit", refuse)
+        await harness.route(HOST)
+        await trio.sleep(600)
+    warnings = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+    assert len(attempts) < 20 and warnings == [
+        f"cannot store the state of the certificate of {HOST}: a manager is too old"
+    ]
+    await trio.sleep(62)
+    assert harness.get().chain
 
 
 def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
