@@ -25,6 +25,10 @@ from swarm.ports.network.internet import Internet, InternetError, InternetReques
 
 REQUEST_TIMEOUT_S = 15.0
 BAD_NONCE_ATTEMPTS_MAX = 20
+NOT_FOUND_ATTEMPTS_MAX, NOT_FOUND_DELAY_S = 5, 1.0
+"""The number of requests that may get status 404, and the delay between them. Let's Encrypt reads from database
+replicas, which may not have a new order, authorization or certificate yet.
+"""
 NONCES_MAX = 16
 URL_LENGTH_MAX = 1024
 DIRECTORY_TTL_S = 3600.0
@@ -164,7 +168,7 @@ class AcmeClient:
     async def _post(
         self, key: str, account_url: str, url: str, payload: Mapping[str, object] | None = None
     ) -> InternetResponse:
-        attempts = 0
+        bad_nonces = not_found = 0
         while True:
             if not self._nonces:
                 await self._send("HEAD", (await self.fetch_directory()).new_nonce)
@@ -175,9 +179,11 @@ class AcmeClient:
             try:
                 return await self._send("POST", url, body)
             except AcmeError as error:
-                attempts += 1
-                if error.type != "badNonce" or attempts == BAD_NONCE_ATTEMPTS_MAX:
+                if error.type == "badNonce" and (bad_nonces := bad_nonces + 1) < BAD_NONCE_ATTEMPTS_MAX:
+                    continue
+                if error.status != 404 or (not_found := not_found + 1) == NOT_FOUND_ATTEMPTS_MAX:
                     raise
+            await trio.sleep(NOT_FOUND_DELAY_S)
 
     async def _send(self, method: str, url: str, body: bytes = b"") -> InternetResponse:
         request = InternetRequest(method, url, body, "application/jose+json" if body else "", roots=self.roots)
