@@ -14,12 +14,15 @@ import trio
 
 import swarm
 from swarm.http.client import HttpClientError, fetch
-from swarm.http.values import Response
+from swarm.http.values import Headers, Response
 from swarm.ports import threads
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse, NoRouteError
+from swarm.wire.trust_store import create_verifying_context
 
 LOOKUPS_MAX = 64
 """The maximum number of concurrent lookups. Lookups that hang must not use up the threads of the rest of the daemon."""
+TRUST_STORE_TTL_S = 600.0
+"""Seconds after which the host's trusted CAs are loaded again, so that updating them needs no restart."""
 _NO_ADDRESS_ERRORS = {socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)}
 _NO_ROUTE_ERRORS = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
@@ -51,12 +54,13 @@ class SystemInternet:
 async def _send_request(request: InternetRequest) -> InternetResponse:
     parts = urlsplit(request.url)
     host, is_https = parts.hostname or "", parts.scheme == "https"
-    headers: tuple[tuple[str, str], ...] = (("User-Agent", f"swarm/{swarm.__version__}"),)
+    headers: Headers = (("User-Agent", f"swarm/{swarm.__version__}"), ("Accept-Encoding", "identity"))
     if request.content_type:
         headers = (*headers, ("Content-Type", request.content_type))
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     # Loading the trusted CAs blocks for tens of milliseconds.
-    context = await threads.run_sync(_make_context, request.roots, not request.address) if is_https else None
+    period = trio.current_time() // TRUST_STORE_TTL_S
+    context = await threads.run_sync(_make_context, request.roots, not request.address, period) if is_https else None
     port = parts.port or (443 if is_https else 80)
     async with await trio.open_tcp_stream(request.address or host, port) as connection:
         stream: trio.abc.Stream = connection
@@ -69,9 +73,10 @@ async def _send_request(request: InternetRequest) -> InternetResponse:
 
 
 @lru_cache(maxsize=4)
-def _make_context(roots: str, verifies: bool) -> ssl.SSLContext:
+def _make_context(roots: str, verifies: bool, period: float) -> ssl.SSLContext:
+    """Return a client context. `period` is only part of the cache's key."""
     if verifies:
-        return ssl.create_default_context(cadata=roots or None)
+        return ssl.create_default_context(cadata=roots) if roots else create_verifying_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
@@ -101,7 +106,8 @@ def _convert_error(error: Exception) -> InternetError:
         cause = cause.exceptions[0]
     if isinstance(cause, ssl.SSLCertVerificationError):
         reason = cause.verify_message.rstrip(".")
-        return InternetError(f"its TLS certificate is not trusted ({reason}); a private CA needs --acme-root")
+        remedy = "install ca-certificates on the managers, or set --acme-root for a private CA"
+        return InternetError(f"its TLS certificate is not trusted ({reason}): {remedy}")
     if isinstance(cause, ssl.SSLError) or isinstance(error, trio.BrokenResourceError):
         return InternetError("the TLS handshake failed")
     number = cause.errno if isinstance(cause, OSError) else None

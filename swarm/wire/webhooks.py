@@ -20,6 +20,7 @@ from swarm.http.client import HttpClientError, fetch
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.ports import threads
+from swarm.wire.trust_store import create_verifying_context
 
 WEBHOOK_TIMEOUT_S = 10.0
 """Seconds to wait for the response's status, including name resolution and the TLS handshake."""
@@ -48,7 +49,7 @@ async def _send_request(url: str, request: WebhookRequest) -> WebhookResponse:
         headers = (*headers, ("Authorization", f"Basic {b64encode(login).decode()}"))
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     # Loading the trusted CAs blocks for tens of milliseconds.
-    context = await threads.run_sync(ssl.create_default_context, abandon_on_cancel=True) if is_https else None
+    context = await threads.run_sync(create_verifying_context, abandon_on_cancel=True) if is_https else None
     async with await trio.open_tcp_stream(host, parts.port or (443 if is_https else 80)) as connection:
         stream: trio.abc.Stream = connection
         if context is not None:

@@ -1,0 +1,25 @@
+"""Loads the host's trusted CAs, with which servers outside the cluster are verified.
+
+The OpenSSL of the packaged Python looks in /usr/lib/ssl, which only Debian and its derivatives have.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+from contextlib import suppress
+
+BUNDLE_PATHS = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
+"""The bundles of Debian and Arch Linux, of Red Hat's distributions, and of SUSE."""
+
+
+def create_verifying_context() -> ssl.SSLContext:
+    """Return a client context that trusts the host's CAs, or those in `SSL_CERT_FILE` or `SSL_CERT_DIR`. It blocks."""
+    context, paths = ssl.create_default_context(), ssl.get_default_verify_paths()
+    if paths.cafile or paths.openssl_cafile_env in os.environ or paths.openssl_capath_env in os.environ:
+        return context
+    for path in BUNDLE_PATHS:
+        with suppress(OSError):
+            context.load_verify_locations(path)
+            break
+    return context
