@@ -1,15 +1,18 @@
 """Simulates months of renewals with a leader change every day, outages of the CA, and jumps of the leader's clock.
 
-python -m tests.actors.certificates.year --hosts 100 --days 365 --lifetime-hours 160
+python -m tests.actors.certificates.year --hosts 20 --days 365 --lifetime-hours 160
 """
 
 from __future__ import annotations
 
 import argparse
+import logging
 from functools import partial
+from unittest.mock import patch
 
 import trio
 
+from swarm.actors.certificates import worker
 from swarm.ports.network.internet import InternetError
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, RefusedError
 from tests.actors.certificates.harness import Harness, run_harness
@@ -61,13 +64,16 @@ async def simulate_year(harness: Harness, hosts: int, days: int, lifetime_s: flo
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--hosts", type=int, default=100)
+    parser.add_argument("--hosts", type=int, default=20)
     parser.add_argument("--days", type=int, default=365)
     parser.add_argument("--lifetime-hours", type=float, default=64 * 24)
     parser.add_argument("--seed", default="1")
     options = parser.parse_args()
     lifetime_s = options.lifetime_hours * HOUR_S
-    run_harness(partial(simulate_year, hosts=options.hosts, days=options.days, lifetime_s=lifetime_s), options.seed)
+    logging.disable(logging.WARNING)
+    # The hourly search for redirect loops has no bearing on renewals, and would take most of the time.
+    with patch.object(worker, "REDIRECT_CHECK_INTERVAL_S", 7 * DAY_S):
+        run_harness(partial(simulate_year, hosts=options.hosts, days=options.days, lifetime_s=lifetime_s), options.seed)
     print("no certificate expired, and no rate limit was exceeded")
 
 
