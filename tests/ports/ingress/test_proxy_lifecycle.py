@@ -21,6 +21,7 @@ import trio
 import trio.testing
 from attrs import evolve
 
+from swarm.ca.server_certificates import SERVED_BYTES_MAX
 from swarm.plan.ingress.proxy_map import plan_retirement
 from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON, RouteTarget, Site
 from swarm.ports.ingress import haproxy, location, proxy_process
@@ -97,6 +98,18 @@ def test_certificates_are_added_renewed_and_removed(rig: Rig) -> None:
     rig.apply(others[0])
     assert [fetch_certificate_label(host) for host in hosts] == [DEFAULT_LABEL, "wild", "wild", DEFAULT_LABEL]
     assert len(list(rig.directory.glob("certificates/*"))) == 1
+    assert rig.process == process
+
+
+@needs_haproxy
+def test_largest_chain_that_the_leader_accepts_is_loaded_without_a_restart(rig: Rig) -> None:
+    rig.apply(make_site("a.test"))
+    process, issuer = rig.process, make_certificate("ca.test", "issuer").chain
+    for label in ("added", "renewed"):
+        leaf = make_certificate("a.test", label)
+        copies = (SERVED_BYTES_MAX - len(leaf.chain) - len(leaf.key)) // len(issuer) + 1
+        assert rig.apply(evolve(leaf, chain=leaf.chain + issuer * copies)) == {}
+        assert fetch_certificate_label("a.test") == label
     assert rig.process == process
 
 
