@@ -10,6 +10,7 @@ from swarm.model.certificates import CertificateProblem as Kind
 from swarm.plan.certificates.address_check import (
     ProbeOutcome,
     ProbeResult,
+    drop_private_addresses,
     evaluate_probes,
     is_forbidden_address,
     select_addresses,
@@ -82,3 +83,8 @@ def test_error_of_the_ca_is_explained(type: str, detail: str, kind: Kind, text: 
 def test_problem_is_one_short_printable_line(type: str, detail: str, identity: str, repeats: int) -> None:
     text = explain_acme_error(AcmeError(detail * repeats, type), HOST, identity * repeats, 80).text
     assert text.isprintable() and len(text) <= PROBLEM_LENGTH_MAX
+
+
+def test_private_addresses_are_dropped_unless_a_node_has_them() -> None:
+    private = ["127.0.0.1", "::1", "172.31.0.1", "100.64.0.1", "fd00::1", "::ffff:10.0.0.2", "64:ff9b::a00:2"]
+    assert drop_private_addresses([*private, "10.0.0.1", OTHER, IPV6], {"10.0.0.1"}) == ["10.0.0.1", OTHER, IPV6]

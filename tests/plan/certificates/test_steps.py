@@ -277,3 +277,12 @@ def test_backdated_certificate_and_extreme_poll_delays_cause_no_loop() -> None:
 def test_renewals_and_other_cas_are_exempt_from_the_limits_on_new_certificates() -> None:
     assert [each.count for each in rate_limits.list_order_limits(LETS_ENCRYPT_URL, HOST, is_renewal=True)] == [5]
     assert not rate_limits.list_order_limits("https://other.test", HOST, is_renewal=False)
+
+
+def test_only_the_oldest_automatic_certificates_without_a_route_are_surplus(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(steps, "UNROUTED_CERTIFICATES_MAX", 2)
+    world = World()
+    for host, expiry in ((HOST, 1), ("new.test", 5), ("old.test", 3), ("newer.test", 6), ("custom.test", 2)):
+        assert steps.needs_cleanup(world.store) == (len(world.store.certificates.all()) > 2)
+        world.apply((Create(HostCertificate(host, host == "custom.test", "chain", not_after=Instant(START + expiry))),))
+    assert [each.id for each in steps.list_surplus_certificates(world.store)] == ["old.test"]
