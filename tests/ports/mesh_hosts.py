@@ -29,8 +29,7 @@ TIMEOUT_S = 30.0
 class MeshHosts:
     """Host 1, which runs no containers, and host 2, which has three containers and is attached to a LAN."""
 
-    def __init__(self, stack: ExitStack, *, protects_flows: bool) -> None:
-        self.protects_flows = protects_flows
+    def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self.first, self.second, self.lan = (stack.enter_context(new_space()) for _ in range(3))
         self.containers = {at: stack.enter_context(new_space()) for at in (OLD_TASK, NEW_TASK, OTHER_CONTAINER)}
@@ -63,12 +62,7 @@ class MeshHosts:
 
     def load_rules(self, host: Space, content: NftMapContent) -> None:
         """Replace the host's mesh table."""
-        host.run(
-            "nft",
-            "-f",
-            "-",
-            stdin=build_mesh_rules(protects_flows=self.protects_flows) + build_nft_transaction({}, content),
-        )
+        host.run("nft", "-f", "-", stdin=build_mesh_rules() + build_nft_transaction({}, content))
 
     def open_socket(self, space: Space, source: tuple[str, int] = ("0.0.0.0", 0)) -> socket.socket:
         """Return a bound TCP socket in the namespace, which is closed together with the hosts."""
@@ -108,10 +102,10 @@ def run_ip(space: Space, *commands: str) -> None:
 
 
 @contextmanager
-def create_mesh_hosts(*, protects_flows: bool = True) -> Iterator[MeshHosts]:
+def create_mesh_hosts() -> Iterator[MeshHosts]:
     """Yield hosts whose ports lead to the container `OLD_TASK`."""
     with ExitStack() as stack:
-        hosts = MeshHosts(stack, protects_flows=protects_flows)
+        hosts = MeshHosts(stack)
         hosts.load_rules(hosts.first, build_content(1, 2, OLD_TASK))
         hosts.load_rules(hosts.second, build_content(2, 2, OLD_TASK))
         yield hosts

@@ -19,7 +19,6 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.addresses import build_vip_elements, build_vip_rules, build_vip_teardown
-from swarm.plan.published_ports.closed_flows import DrainingContainers
 from swarm.plan.published_ports.elements import (
     PREBUILT_CHAIN_TASKS_MAX,
     NftFamily,
@@ -45,7 +44,6 @@ TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
 COVERED = {
     "executors/docker/cluster_networks/config.py",
     "plan/published_ports/addresses.py",
-    "plan/published_ports/closed_flows.py",
     "plan/published_ports/marks.py",
     "plan/published_ports/rules.py",
     "ports/published_ports/machine_settings.py",
@@ -75,9 +73,8 @@ def make_port_content(*nodes: int) -> NftMapContent:
 
 def generate_rulesets() -> Iterator[str]:
     """Yield every kind of ruleset, in an order in which they can be loaded."""
-    yield build_mesh_rules(protects_flows=False)
     yield build_mesh_rules()
-    yield build_nft_transaction({}, DrainingContainers().update(make_port_content(1), {}, 0)[1])
+    yield build_mesh_rules(shortens_time_wait=False)
     many = [*range(1, 254), *range(1, 10)]
     for before, after in pairwise(
         [{}, make_port_content(), make_port_content(1, 2, 1), make_port_content(*many), make_port_content(2), {}]
@@ -94,7 +91,6 @@ def generate_rulesets() -> Iterator[str]:
     yield f"delete table ip {DOCKER_TABLE}\n"
     for addresses_ipv6 in ("", "fd00:64::/112"):
         empty = build_vip_rules(BRIDGE, "10.64.0.0/24", get_tunnel_names(7), addresses_ipv6)
-        yield build_vip_rules(BRIDGE, "10.64.0.0/24", get_tunnel_names(7), addresses_ipv6, protects_flows=False)
         yield empty
         tasks = [f"10.64.1.{last}" for last in range(2, PREBUILT_CHAIN_TASKS_MAX + 9)]
         steps = [{}, {"10.64.0.9": tasks[:1], "10.64.0.8": []}, {"10.64.0.9": tasks}, {}]

@@ -15,13 +15,11 @@ elements.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from functools import partial
 from ipaddress import IPv6Network
 from typing import TypeAlias
 
 from swarm.model.addresses.networks_ipv6 import is_ipv6
 from swarm.model.addresses.published_ports import BACKEND_MARK_BASE
-from swarm.plan.published_ports.closed_flows import SET_FLOW_TIMEOUT_RULE, build_closed_flow_rules
 from swarm.plan.published_ports.elements import (
     DNAT_CHAIN,
     PREBUILT_CHAIN_TASKS_MAX,
@@ -55,26 +53,22 @@ def build_vip_elements(services: VipBackends, family: NftFamily = NftFamily.IPV4
     return content
 
 
-def build_vip_rules(
-    bridge: str, addresses: str, tunnels: Collection[str], addresses_ipv6: str = "", *, protects_flows: bool = True
-) -> str:
+def build_vip_rules(bridge: str, addresses: str, tunnels: Collection[str], addresses_ipv6: str = "") -> str:
     """Return the nft commands that create or replace the tables of the network on `bridge`, with empty maps.
 
     `addresses` is the virtual IP range, and `addresses_ipv6` is the IPv6 range if the network has one. `tunnels` lists
-    the possible names of the device that connects the bridge to other nodes. `protects_flows` includes the rules of
-    `closed_flows.py`, which some kernels reject.
+    the possible names of the device that connects the bridge to other nodes.
     """
-    build_table = partial(_build_vip_table, bridge=bridge, protects_flows=protects_flows)
     leaving = f"oifname {{ {', '.join(tunnels)} }}"
     return f"""\
-{build_vip_teardown(bridge, has_ipv6=bool(addresses_ipv6))}{build_table(NftFamily.IPV4, addresses)}\
+{build_vip_teardown(bridge, has_ipv6=bool(addresses_ipv6))}{_build_vip_table(NftFamily.IPV4, bridge, addresses)}\
 table bridge {bridge} {{
   chain passing {{
     type filter hook forward priority filter;
     {leaving} arp daddr ip {addresses} drop comment "each node answers for itself"
 {_build_neighbor_solicitation_rule(leaving, addresses_ipv6)}  }}
 }}
-{build_table(NftFamily.IPV6, addresses_ipv6) if addresses_ipv6 else ""}"""
+{_build_vip_table(NftFamily.IPV6, bridge, addresses_ipv6) if addresses_ipv6 else ""}"""
 
 
 def _build_neighbor_solicitation_rule(tunnel_match: str, addresses: str) -> str:
@@ -90,7 +84,7 @@ def _build_neighbor_solicitation_rule(tunnel_match: str, addresses: str) -> str:
     return f"    {tunnel_match} icmpv6 type nd-neighbor-solicit @th,64,{network.prefixlen} {start:#x} drop\n"
 
 
-def _build_vip_table(family: NftFamily, addresses: str, *, bridge: str, protects_flows: bool) -> str:
+def _build_vip_table(family: NftFamily, bridge: str, addresses: str) -> str:
     """Return the nft table that applies DNAT to the virtual IPs of one address family."""
     kind = "ipv6_addr" if family is NftFamily.IPV6 else "ipv4_addr"
     names = [f"{VIP_CHAIN_PREFIX}-{count}" for count in range(1, PREBUILT_CHAIN_TASKS_MAX + 1)]
@@ -101,11 +95,7 @@ def _build_vip_table(family: NftFamily, addresses: str, *, bridge: str, protects
         f"map {NftMap.MEMBERS} {{ type {kind} . mark : {kind}; }}",
         f"set {NftMap.SELVES} {{ type {kind} . {kind}; }}",
     )
-    # `selves` has an element for every task in the maps. A connection to an unassigned virtual IP has no task.
-    task = f"ct reply {family} saddr"
-    is_draining = f"ct original {family} daddr {addresses} {task} != {addresses} {task} . {task} != @{NftMap.SELVES}"
     rules = f"""\
-{build_closed_flow_rules(family, lambda port: is_draining) if protects_flows else ""}\
   chain arrived {{
     type nat hook prerouting priority dstnat - 10;
     iifname "{bridge}" {family} daddr vmap @{NftMap.VIPS}
@@ -129,7 +119,6 @@ def _build_vip_table(family: NftFamily, addresses: str, *, bridge: str, protects
     {family} saddr . {family} daddr @{NftMap.SELVES} masquerade comment "a task that uses its own service"
   }}
   chain {DNAT_CHAIN} {{
-{SET_FLOW_TIMEOUT_RULE if protects_flows else ""}\
     dnat to {family} daddr . meta mark map @{NftMap.MEMBERS}
     drop comment "the maps have just changed; the client's next packet reaches a task"
   }}

@@ -31,11 +31,13 @@ class NftMap(StrEnum):
     """The nftables maps and sets whose contents change with the cluster's tasks and nodes.
 
     `TASKS` holds each task's address and port, and is split into two maps in the kernel. `VIPS`, `MEMBERS` and `SELVES`
-    are in each network's own table; see `addresses.py`.
+    are in each network's own table; see `addresses.py`. `ROUTED` has the keys of `HIDDEN`, because older kernels cannot
+    use a verdict map as a set.
     """
 
     PORTS = "ports"
     HIDDEN = "hidden"
+    ROUTED = "routed"
     HERE = "here"
     TASKS = "tasks"
     ADDRESSES = "addresses"
@@ -44,7 +46,6 @@ class NftMap(StrEnum):
     CIRCLES = "circles"
     RELAYS = "relays"
     SOURCES = "sources"
-    DRAINING = "draining"
     VIPS = "vips"
     MEMBERS = "members"
     SELVES = "selves"
@@ -122,6 +123,8 @@ def build_port_elements(
     content = {
         (NftMap.HIDDEN if is_hidden else NftMap.PORTS, key): build_pick_verdict(PICK_CHAIN_PREFIX, len(destinations))
     }
+    if is_hidden:
+        content[(NftMap.ROUTED, key)] = ""
     if local:
         content[(NftMap.HERE, key)] = build_pick_verdict(PICK_CHAIN_PREFIX, len(local))
     for index, destination in enumerate(destinations):
@@ -226,7 +229,7 @@ def build_table_commands(family: NftFamily, table: str, maps: Sequence[str], cha
 
 def has_no_backends(content: NftMapContent) -> bool:
     """Return True if a port's map elements route to no task."""
-    return set(content.values()) <= {DROP_VERDICT}
+    return all(value == DROP_VERDICT for (name, _), value in content.items() if name is not NftMap.ROUTED)
 
 
 def merge_elements(content: Mapping[str, NftMapContent], owners: Iterable[str]) -> dict[NftElement, str]:

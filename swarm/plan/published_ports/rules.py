@@ -25,7 +25,6 @@ from swarm.model.addresses.published_ports import (
 from swarm.model.addresses.subnets import STACK_BRIDGE_PREFIX
 from swarm.model.ids import NodeNumber
 from swarm.model.states import PortProtocol
-from swarm.plan.published_ports.closed_flows import SET_FLOW_TIMEOUT_RULE, build_closed_flow_rules
 from swarm.plan.published_ports.elements import (
     DNAT_CHAIN,
     PICK_CHAIN_PREFIX,
@@ -52,6 +51,13 @@ preferred address, which the client would not recognize. 180 s is the kernel's o
 FORWARDING_HOPS_MAX = 4
 """The maximum number of times that a packet is forwarded between nodes. Without a limit, nodes with different versions
 of the maps could pass it back and forth.
+"""
+ROUTED_TIME_WAIT_S = 10
+"""Seconds for which conntrack keeps a closed connection to a hidden port, instead of 120, so that a proxy's short
+connections do not fill the table.
+
+It must not be much shorter, nor apply to the connections of arbitrary clients: after a retransmitted FIN, conntrack
+also regards a half-closed connection as being in TIME_WAIT, and data that is sent after the entry has expired is lost.
 """
 _SOURCE_MASK, _SOURCE_SHIFT = "0.0.3.252", 2
 """The eight bits of a proxy's destination address that select the source address of its connection.
@@ -95,21 +101,20 @@ def build_peer_elements(local_number: NodeNumber, hosts: Mapping[NodeNumber, str
     return content
 
 
-def build_mesh_rules(*, protects_flows: bool = True) -> str:
+def build_mesh_rules(*, shortens_time_wait: bool = True) -> str:
     """Return the nft commands that create or replace the routing mesh table, with empty maps.
 
-    `protects_flows` includes the rules of `closed_flows.py`, which some kernels reject.
+    `shortens_time_wait` applies `ROUTED_TIME_WAIT_S`, which needs a kernel with CONFIG_NF_CONNTRACK_TIMEOUT.
     """
     chains = "".join(
         f"{line}\n"
         for count in range(1, PREBUILT_CHAIN_TASKS_MAX + 1)
         for line in build_chain_commands(f"{PICK_CHAIN_PREFIX}-{count}")
     )
-    protection = build_closed_flow_rules(NftFamily.IPV4, lambda port: f"{port} . ct reply ip saddr @{NftMap.DRAINING}")
+    policy, apply_policy = (_TIMEOUT_POLICY, _TIMEOUT_RULE) if shortens_time_wait else ("", "")
     definitions = f"""\
-{protection if protects_flows else ""}{_MESH_CHAIN_DEFINITIONS}  chain {DNAT_CHAIN} {{
-{SET_FLOW_TIMEOUT_RULE if protects_flows else ""}{_DNAT_RULES}\
-    drop comment "the maps have just changed; the client's next packet reaches a task"
+{policy}{_MESH_CHAIN_DEFINITIONS}  chain {DNAT_CHAIN} {{
+{apply_policy}{_DNAT_RULES}    drop comment "the maps have just changed; the client's next packet reaches a task"
   }}
 """
     table = build_table_commands(NftFamily.IPV4, MESH_TABLE_NAME, _MESH_MAP_DECLARATIONS, definitions)
@@ -128,6 +133,7 @@ _PORT_KEY_TYPE = "type inet_proto . inet_service"
 _MESH_MAP_DECLARATIONS = (
     f"map {NftMap.PORTS} {{ {_PORT_KEY_TYPE} : verdict; }}",
     f"map {NftMap.HIDDEN} {{ {_PORT_KEY_TYPE} : verdict; }}",
+    f"set {NftMap.ROUTED} {{ {_PORT_KEY_TYPE}; }}",
     f"map {NftMap.HERE} {{ {_PORT_KEY_TYPE} : verdict; }}",
     f"map {NftMap.ADDRESSES} {{ {_PORT_KEY_TYPE} . mark : ipv4_addr; }}",
     f"map {NftMap.TARGETS} {{ {_PORT_KEY_TYPE} . mark : inet_service; }}",
@@ -136,7 +142,6 @@ _MESH_MAP_DECLARATIONS = (
     f"set {NftMap.CIRCLES} {{ type ipv4_addr . ipv4_addr; }}",
     f"set {NftMap.RELAYS} {{ type ipv4_addr; }}",
     f"map {NftMap.SOURCES} {{ type ipv4_addr : ipv4_addr; }}",
-    f"set {NftMap.DRAINING} {{ type inet_service . ipv4_addr; }}",
 )
 _DNAT_DESTINATION = (
     f"meta l4proto . th dport . meta mark map @{NftMap.ADDRESSES} : meta l4proto . th dport . meta mark map "
@@ -144,6 +149,13 @@ _DNAT_DESTINATION = (
 )
 _DNAT_RULES = "".join(f"    meta l4proto {protocol} dnat to {_DNAT_DESTINATION}\n" for protocol in PortProtocol)
 """One DNAT rule per protocol, because `nft` before 1.0 needs a protocol match in order to translate a port."""
+_TIMEOUT_POLICY = f"""\
+  ct timeout short-time-wait {{
+    protocol tcp; l3proto ip;
+    policy = {{ time_wait: {ROUTED_TIME_WAIT_S} }};
+  }}
+"""
+_TIMEOUT_RULE = f'    meta l4proto . th dport @{NftMap.ROUTED} ct timeout set "short-time-wait"\n'
 _MESH_CHAIN_DEFINITIONS = f"""\
   map asked {{
     type ipv4_addr . inet_service . inet_service : ipv4_addr; flags dynamic,timeout; timeout {ASKED_S}s; size {ASKED_MAX};

@@ -7,10 +7,9 @@ changes, changes that need a new chain, and changes that the kernel rejects over
 
 from __future__ import annotations
 
-import logging
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import groupby
 
@@ -29,11 +28,8 @@ from swarm.plan.published_ports.elements import (
 )
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.links import describe_nft_error
 from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_nested, pack_string, pack_u32
-from swarm.ports.network.tools import LinkError, run_tool
-
-log = logging.getLogger("swarm.mesh")
+from swarm.ports.network.tools import run_tool
 
 NETLINK_ELEMENTS_MAX = 200
 """The maximum number of elements changed directly over netlink. The kernel accepts at most 64 KiB of elements per map."""
@@ -72,6 +68,7 @@ _FieldPackers = tuple[Callable[[str], bytes], ...]
 _KEY_PACKERS: Mapping[NftMap, _FieldPackers] = {
     NftMap.PORTS: (_pack_protocol, _pack_port),
     NftMap.HIDDEN: (_pack_protocol, _pack_port),
+    NftMap.ROUTED: (_pack_protocol, _pack_port),
     NftMap.HERE: (_pack_protocol, _pack_port),
     NftMap.ADDRESSES: (_pack_protocol, _pack_port, _pack_mark),
     NftMap.TARGETS: (_pack_protocol, _pack_port, _pack_mark),
@@ -79,7 +76,6 @@ _KEY_PACKERS: Mapping[NftMap, _FieldPackers] = {
     NftMap.CIRCLES: (socket.inet_aton, socket.inet_aton),
     NftMap.RELAYS: (socket.inet_aton,),
     NftMap.SOURCES: (socket.inet_aton,),
-    NftMap.DRAINING: (_pack_port, socket.inet_aton),
     NftMap.VIPS: (_pack_address,),
     NftMap.MEMBERS: (_pack_address, _pack_mark),
     NftMap.SELVES: (_pack_address, _pack_address),
@@ -117,22 +113,6 @@ async def change_elements(
             return net_change
     await run_tool("nft", "-f", "-", stdin=build_nft_transaction(old_content, new_content, table, family))
     return net_change
-
-
-async def load_table(run_nft: Callable[[str], Awaitable[None]], build_rules: Callable[..., str], elements: str) -> None:
-    """Create or replace a table with its elements. If the host rejects the rules of `closed_flows.py`, omit them.
-
-    `build_rules` takes the argument `protects_flows`. Raises `LinkError` if the table is rejected without them too.
-    """
-    try:
-        await run_nft(build_rules(protects_flows=True) + elements)
-    except LinkError as error:
-        await run_nft(build_rules(protects_flows=False) + elements)
-        log.warning(
-            "the Docker Engine may cut a connection to another task when a container stops, because this host rejects "
-            "the rules that prevent it (they need Linux 5.4 with CONFIG_NF_CONNTRACK_TIMEOUT): %s",
-            describe_nft_error(str(error)),
-        )
 
 
 def _send_rule_changes(requests: list[NetlinkMessage], family: NftFamily) -> None:

@@ -19,7 +19,6 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_SUBNET, MESH_TABLE_NAME
 from swarm.model.states import PortProtocol
-from swarm.plan.published_ports.closed_flows import DrainingContainers
 from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_nft_transaction
 from swarm.plan.published_ports.entries import PortKey
 from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown
@@ -32,7 +31,7 @@ from swarm.ports.network.rule_tables import RuleTable, TableSize
 from swarm.ports.network.tools import LinkError, run_tool, translate_parse_errors
 from swarm.ports.published_ports import machine_settings, mesh_links
 from swarm.ports.published_ports.data_plane import MeshOwnedByOtherNode, MeshTopology
-from swarm.ports.published_ports.elements import change_elements, load_table
+from swarm.ports.published_ports.elements import change_elements
 from swarm.ports.published_ports.flow_guard import FlowGuard
 from swarm.ports.published_ports.flows import delete_conntrack_flows
 from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
@@ -61,6 +60,7 @@ _MESH_RULE_TABLE = RuleTable(
     (
         NftMap.PORTS,
         NftMap.HIDDEN,
+        NftMap.ROUTED,
         NftMap.HERE,
         NftMap.ADDRESSES,
         NftMap.TARGETS,
@@ -68,7 +68,6 @@ _MESH_RULE_TABLE = RuleTable(
         NftMap.CIRCLES,
         NftMap.RELAYS,
         NftMap.SOURCES,
-        NftMap.DRAINING,
     ),
 )
 
@@ -95,7 +94,6 @@ class SystemDataPlane:
         self._addresses: frozenset[str] = frozenset()
         self._refused: Mapping[PortKey, str] = {}
         self._relay = RelayProcess(is_ipv6_only=True)
-        self._draining = DrainingContainers()
         self._checks = 0
         self._size = TableSize()
         """The minimum numbers of rules and elements that the table should have."""
@@ -112,7 +110,7 @@ class SystemDataPlane:
             if not self.why_not and host_uses_subnet(MESH_SUBNET, "swarm-"):
                 self.why_not = f"this host already uses addresses in {MESH_SUBNET}, the routing mesh's subnet"
             if not self.why_not and not self._is_supported:
-                await links.check_support(build_mesh_rules(protects_flows=False), SUPPORT_CHECK_TIMEOUT_S)
+                await links.check_support(build_mesh_rules(shortens_time_wait=False), SUPPORT_CHECK_TIMEOUT_S)
                 self._is_supported = True
         except LinkError as error:
             self.why_not = str(error)
@@ -128,8 +126,7 @@ class SystemDataPlane:
             await mesh_links.set_peers(topology)
             # Read the old destinations before replacing the table, so that flows to removed tasks can be deleted.
             earlier = await _read_current_destinations()
-            self._draining = DrainingContainers()
-            await load_table(NetworkDevices().change_rules, build_mesh_rules, build_nft_transaction({}, content))
+            await _load_table(content)
             (self._size,) = await NetworkDevices().get_table_sizes([_MESH_RULE_TABLE])
             self._topology = topology
             if stale_targets := find_stale_flow_targets(topology.me, earlier, content, frozenset()):
@@ -148,7 +145,8 @@ class SystemDataPlane:
             # A number that is no longer published must be closed to IPv6 clients before it can become a hidden port.
             if _list_port_keys(old_content) - _list_port_keys(new_content):
                 await self._update_ipv6_relay()
-            await self._change_elements(old_content, new_content)
+            more = await change_elements(old_content, new_content)
+            self._size = evolve(self._size, elements=self._size.elements + more)
             if _list_port_keys(old_content) != _list_port_keys(new_content):
                 self._ports = self._ports - _list_port_keys(old_content) | _list_port_keys(new_content)
                 await self._open_firewalls()
@@ -203,7 +201,6 @@ class SystemDataPlane:
                 return False
             with suppress(OSError):  # until now, the networks' virtual IP tables may have kept the flows alive
                 self._guard.open()
-            await self._change_elements({}, {})  # expires the elements of containers that were removed long ago
             self._checks += 1
             if self._topology is not None:
                 await self._open_firewalls()
@@ -239,12 +236,6 @@ class SystemDataPlane:
             await self._relay.close()
             self._topology = None
             self._release_host_lock()
-
-    async def _change_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
-        """Change the maps, and mark the containers that leave them as draining in the same transaction."""
-        expired, draining = self._draining.update(old_content, new_content, trio.current_time())
-        more = await change_elements({**old_content, **expired}, {**new_content, **draining})
-        self._size = evolve(self._size, elements=self._size.elements + more)
 
     async def _delete_flows_to_new_addresses(self) -> None:
         """Delete UDP flows to addresses that this host has just acquired, so that existing senders reach a task."""
@@ -289,6 +280,16 @@ class SystemDataPlane:
         if self._lock is not None:
             self._lock.close()
             self._lock = None
+
+
+async def _load_table(content: NftMapContent) -> None:
+    """Create or replace the mesh table. If the kernel rejects the timeout policy for hidden ports, omit the policy."""
+    elements = build_nft_transaction({}, content)
+    try:
+        await run_tool("nft", "-f", "-", stdin=build_mesh_rules() + elements)
+    except LinkError as error:
+        await run_tool("nft", "-f", "-", stdin=build_mesh_rules(shortens_time_wait=False) + elements)
+        log.info("this host rejects conntrack timeout policies, so routes use more conntrack entries: %s", error)
 
 
 def _list_port_keys(content: NftMapContent) -> frozenset[str]:

@@ -71,7 +71,7 @@ def test_task_is_not_exposed_when_its_hidden_port_number_becomes_a_published_por
 def test_hidden_port_has_its_own_map_and_its_own_kind_of_relay_port() -> None:
     task = Backend("a", ServiceId("s"), NodeNumber(2), hidden=MAPPINGS)
     content = build_port_elements(NodeNumber(1), KEY, [task], is_hidden=True)
-    assert {name for name, _ in content} == {NftMap.HIDDEN, NftMap.TASKS}
+    assert {name for name, _ in content} == {NftMap.HIDDEN, NftMap.ROUTED, NftMap.TASKS}
     targets = compute_relay_targets(NodeNumber(1), {NodeNumber(2): "10.0.0.2"}, content)
     assert targets == {("hidden", 61000): ["10.0.0.2:61000"]}
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from functools import partial
 
 import trio
 from attrs import evolve, frozen
@@ -26,7 +25,7 @@ from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.rule_tables import RuleTable, TableSize
 from swarm.ports.network.tools import LinkError
-from swarm.ports.published_ports.elements import change_elements, load_table
+from swarm.ports.published_ports.elements import change_elements
 from swarm.ports.published_ports.flow_guard import FlowGuard
 from swarm.ports.published_ports.flows import delete_conntrack_flows
 
@@ -156,11 +155,11 @@ class VirtualIpBalancer:
             _get_virtual_range_ipv6(network),
         )
         await self._links.enable_bridge_filtering(bridge, addresses, has_ipv6=bool(ipv6))
-        build_rules = partial(build_vip_rules, bridge, addresses, get_tunnel_names(network.number), ipv6)
+        rules = build_vip_rules(bridge, addresses, get_tunnel_names(network.number), ipv6)
         contents = [
             build_nft_transaction({}, build_vip_elements(services, family), bridge, family) for family in NftFamily
         ]
-        await load_table(self._links.change_rules, build_rules, "".join(contents))
+        await self._links.change_rules("".join([rules, *contents]))
         self._initial_sizes[network.number] = await self._links.get_table_sizes(_list_nft_tables(network))
         await self._links.add_ipv6_vips(bridge, _filter_ipv6_vips(services))
 

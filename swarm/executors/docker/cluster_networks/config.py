@@ -185,9 +185,7 @@ def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collectio
 def build_probe_rules() -> str:
     """Return the nftables commands for a dummy network, used to test whether the host supports the rules."""
     network = NodeNetwork("trial", 1, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1", subnet_ipv6="fd00::/64")
-    rules = build_vip_rules(
-        "swarm-try", network.virtual_range, get_tunnel_names(network.number), "fd00::/112", protects_flows=False
-    )
+    rules = build_vip_rules("swarm-try", network.virtual_range, get_tunnel_names(network.number), "fd00::/112")
     return build_inet_table("swarm-try", build_guard_rules(network, ["192.0.2.1"])) + rules
 
 
