@@ -15,13 +15,16 @@ import trio
 import trio.testing
 
 from swarm.model.ids import NodeNumber
+from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftMap
+from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.published_ports.data_plane import MeshTopology
 from swarm.ports.published_ports.relay import PortRelay
 from swarm.ports.published_ports.relay_plane import RelayPlane
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.system import processes
+from tests.ports.mesh_hosts import HIDDEN, HOST, OLD_TASK, RELAY, build_content, create_mesh_hosts, run_ip
 from tests.ports.spaces import new_space
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(60)]
@@ -143,6 +146,30 @@ async def test_hidden_port_is_relayed_only_for_loopback_clients() -> None:
                 with pytest.raises(OSError, match=r"refused|assign|family"):
                     connect_client(61000, "::1")
                 relay.close()
+
+
+@pytest.mark.needs("netns", "iptables", "sysctl")
+async def test_relay_reports_a_hidden_port_that_a_router_keeps_it_from_reaching() -> None:
+    async def check_ports(host: str) -> dict[tuple[PortProtocol, int], str]:
+        plane = RelayPlane()
+        try:
+            await plane.set_up(MeshTopology(NodeNumber(3), {NodeNumber(2): host}), build_content(3, 2, OLD_TASK))
+            assert await plane.is_intact()
+            return dict(plane.get_unavailable_ports())
+        finally:
+            await plane.tear_down()
+
+    unreachable = {(PortProtocol.TCP, HIDDEN): UNREACHABLE_REASON}
+    with create_mesh_hosts() as hosts, hosts.lan.entered():
+        assert not await check_ports(HOST), "a node on the same link is not blamed for a task that does not listen"
+        assert await check_ports("2001:db8::2") == unreachable
+        hosts.listen(hosts.containers[OLD_TASK])
+        run_ip(hosts.second, "addr add 198.19.0.2/32 dev eth0")
+        run_ip(hosts.lan, f"route add 198.19.0.2 via {HOST} src {RELAY}")
+        assert not await check_ports("198.19.0.2"), "a cloud's gateway does not lower the TTL"
+        lower_ttl = "table ip router { chain out { type filter hook output priority 0; ip ttl set 254; }; }"
+        hosts.lan.run("nft", "-f", "-", stdin=lower_ttl)
+        assert await check_ports("198.19.0.2") == unreachable
 
 
 @pytest.mark.needs("ipv6")

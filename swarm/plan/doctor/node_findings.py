@@ -26,6 +26,7 @@ from swarm.plan.doctor.phrases import (
 )
 from swarm.plan.nodes.offers import SETUP_REASONS, iter_missing_features
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
+from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 CLOCK_SKEW_MAX_S = 1.0
 """The largest acceptable clock skew, in seconds. NTP keeps clocks within milliseconds, and a larger skew visibly
@@ -228,6 +229,8 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
             text = "docker is not responding, so no containers can run here; no service currently uses containers"
         yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
     for port, reason in described.refused_ports:
+        if reason == UNREACHABLE_REASON:
+            continue  # `check_routes` reports it with the route's service
         number = port.partition("/")[0]
         remedy = f"ss -lntup {quote_for_shell(f'sport = :{number}')}"
         yield examined_node.make_finding(

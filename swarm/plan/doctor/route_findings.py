@@ -10,6 +10,7 @@ from swarm.plan.doctor.phrases import RESTART_COMMAND, quote_for_shell
 from swarm.plan.formatting import pluralize
 from swarm.plan.ingress.node_health import OLD_NODE_MESSAGE, IngressHealth
 from swarm.plan.ingress.reports import ProblemKind, RouteProblem, RouteStatus, Severity
+from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 FINDINGS_PER_KIND_MAX = 20
 """The maximum number of findings for one kind and severity of problem. A lost DNS zone can affect a thousand hosts."""
@@ -57,7 +58,7 @@ def _suggest_node_command(problem: RouteProblem) -> str:
 def _suggest_route_command(route: RouteStatus, problem: RouteProblem) -> str:
     service, host = quote_for_shell(route.service), quote_for_shell(route.host)
     if problem.kind == ProblemKind.HIDDEN_PORT_REFUSED:
-        return "ss -ltnp"
+        return "swarm status; ip route" if UNREACHABLE_REASON in problem.text else "ss -ltnp"
     if problem.node:
         return _LOG_COMMAND
     match problem.kind:

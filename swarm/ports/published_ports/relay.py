@@ -118,7 +118,7 @@ class PortRelay:
     async def _forward_connection(self, port_key: str, client: trio.SocketStream) -> None:
         targets = self._targets.get(port_key, [])
         is_hidden = port_key.startswith(HIDDEN_PROTOCOL)
-        connect = _connect_to_hidden_port if is_hidden else trio.open_tcp_stream
+        connect = connect_to_hidden_port if is_hidden else trio.open_tcp_stream
         async with client:
             if is_hidden and not _is_loopback_connection(client):
                 return
@@ -211,7 +211,7 @@ def _is_loopback_connection(client: trio.SocketStream) -> bool:
         return False
 
 
-async def _connect_to_hidden_port(host: str, port: int) -> trio.SocketStream:
+async def connect_to_hidden_port(host: str, port: int) -> trio.SocketStream:
     """Connect to a hidden port of another node, with the TTL by which that node recognizes a relay."""
     server = trio.socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     with ExitStack() as on_failure:

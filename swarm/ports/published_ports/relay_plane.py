@@ -13,10 +13,11 @@ import trio
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftElement, NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.relay_targets import HIDDEN_PROTOCOL, compute_relay_targets
+from swarm.plan.published_ports.relay_targets import HIDDEN_PROTOCOL, UNREACHABLE_REASON, compute_relay_targets
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.published_ports.data_plane import MeshTopology
 from swarm.ports.published_ports.relay_process import RelayProcess
+from swarm.ports.published_ports.relay_reach import RelayReachability
 from swarm.ports.published_ports.reservations import ProtocolPort
 
 log = logging.getLogger("swarm.mesh")
@@ -33,6 +34,9 @@ class RelayPlane:
         self._content: dict[NftElement, str] = {}
         self._unavailable_ports: dict[ProtocolPort, str] = {}
         """The ports that the relay cannot serve, each with the reason."""
+        self._hidden_port_hosts: dict[int, set[str]] = {}
+        """The hosts that run the tasks of each hidden port."""
+        self._reachability = RelayReachability()
         self._update_lock = trio.Lock()
 
     async def check_support(self) -> None:
@@ -58,7 +62,12 @@ class RelayPlane:
         return {}
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
-        return {
+        unreachable: dict[PortKey, str] = {
+            (PortProtocol.TCP, port): UNREACHABLE_REASON
+            for port, hosts in self._hidden_port_hosts.items()
+            if hosts <= self._reachability.unreachable_hosts
+        }
+        return unreachable | {
             (PortProtocol.TCP if protocol == HIDDEN_PROTOCOL else PortProtocol(protocol), port): reason
             for (protocol, port), reason in self._unavailable_ports.items()
         }
@@ -78,12 +87,20 @@ class RelayPlane:
     async def is_intact(self) -> bool:
         if self._unavailable_ports:
             await self._update_relay()
+        await self._probe_task_hosts()
         return await self._relay.is_alive()
 
     async def tear_down(self) -> None:
-        self._topology, self._unavailable_ports = None, {}
+        self._topology, self._unavailable_ports, self._hidden_port_hosts = None, {}, {}
         self._content.clear()
         await self._relay.close()
+
+    async def _probe_task_hosts(self) -> None:
+        ports_by_host: dict[str, list[int]] = {}
+        for port, hosts in self._hidden_port_hosts.items():
+            for host in hosts:
+                ports_by_host.setdefault(host, []).append(port)
+        await self._reachability.probe_hosts(ports_by_host)
 
     async def _update_relay(self) -> None:
         """Send the current destinations to the relay. If a port cannot be bound, the remaining ports are still served."""
@@ -91,9 +108,13 @@ class RelayPlane:
             if self._topology is None:
                 return  # the mesh was torn down in the meantime
             before = self._unavailable_ports
-            self._unavailable_ports = await self._relay.set_destinations(
-                compute_relay_targets(self._topology.me, self._topology.hosts, self._content)
-            )
+            targets = compute_relay_targets(self._topology.me, self._topology.hosts, self._content)
+            self._hidden_port_hosts = {
+                port: {address.rpartition(":")[0] for address in addresses}
+                for (protocol, port), addresses in targets.items()
+                if protocol == HIDDEN_PROTOCOL
+            }
+            self._unavailable_ports = await self._relay.set_destinations(targets)
         for protocol, port in sorted(self._unavailable_ports.keys() - before.keys()):
             log.warning(
                 "this node cannot serve port %d/%s: %s", port, protocol, self._unavailable_ports[protocol, port]

@@ -23,6 +23,7 @@ from swarm.plan.doctor.node_findings import (
 from swarm.plan.doctor.phrases import NODE_TEXT_CHARS_MAX
 from swarm.plan.nodes.offers import NOT_ROOT_REASON, add_plugin_status
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
+from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 NOW = Instant(1_800_000_000.0)
 DAY = 86_400.0
@@ -151,7 +152,8 @@ def test_older_nodes_are_told_to_upgrade_even_if_one_is_the_leader(
 
 
 def test_problems_known_to_managers_are_reported_for_unreachable_node() -> None:
-    description = NodeDescription("w1", silent=("docker",), refused_ports=(("80/tcp", "nginx has it"),))
+    refused_ports = (("80/tcp", "nginx has it"), ("61000/tcp", UNREACHABLE_REASON))  # routes have their own check
+    description = NodeDescription("w1", silent=("docker",), refused_ports=refused_ports)
     one = ExaminedNode(evolve(NODE, description=description), "w1", ExaminationFailure("it is down"))
     assert [(finding.check, finding.remedy) for finding in diagnose_node(one)] == [
         (Check.RUNTIME, "systemctl restart docker"),

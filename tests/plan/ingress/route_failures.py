@@ -22,6 +22,7 @@ from swarm.plan.ingress.progress import RouteWait
 from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
 from swarm.plan.ingress.reports import RouteProgress, RouteStatus
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
+from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 from swarm.plan.slices import run_to_completion
 from tests.plan.world import World, planners, spec
 
@@ -219,6 +220,11 @@ FAILURES = (
         "hidden-port-in-use",
         lambda world: world.describe_nodes("w2", refused_ports=(("61000/tcp", "Address already in use"),)),
         "w2 cannot forward requests to shop through port 61000: Address already in use",
+    ),
+    RouteFailure(
+        "relay-behind-a-router",
+        lambda world: world.describe_nodes("w2", refused_ports=(("61000/tcp", UNREACHABLE_REASON),)),
+        "w2 cannot forward requests to shop through port 61000: a node without root and nft",
     ),
     RouteFailure(
         "hidden-port-in-use-everywhere",
