@@ -2,8 +2,9 @@
 
     python -m benchmarks._posts ROOT_FILE HOST PATH COUNT RATE ADDRESS...
 
-The client goes on until it has sent COUNT requests and its standard input has been closed. It then prints the results as
-JSON. Unlike the usual load generators, it accounts for every request, including those that never get a response.
+The client keeps sending until it has sent COUNT requests and its standard input has been closed. It then prints the
+results as JSON. Unlike the usual load generators, it accounts for every request, including those that never get a
+response.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 Traefik is set up as its guide for Docker Swarm describes: a global service with a host-mode port, which finds the tasks
 through the Docker API and keeps connections to them open over an overlay network. Both proxies terminate TLS with the
 same ECDSA certificate, and neither writes an access log. The tasks are HAProxy processes that return a fixed response,
-so that they cost little. `h2load` sends the requests to all nodes at once. It does not report requests
-that hang, which only lower the rate here; the part `endurance` counts them.
+so that they cost little. `h2load` sends the requests to all nodes at once. `h2load` does not report requests that hang,
+so here they only lower the rate. The `endurance` part of the benchmark counts them.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ def measure_memory_mb(nodes: Lab, traefik: str) -> dict[tuple[str, str], float]:
 
 
 def compare_with_traefik(nodes: Lab, traefik: str, rounds: int, seconds: int) -> None:
-    """Load the two proxies in turns, and print the median of the rounds for each figure."""
+    """Load the two proxies alternately, and print each metric's median over the rounds."""
     start_services(nodes, traefik)
     idle_mb = measure_memory_mb(nodes, traefik)
     print(f"{'':38}{'requests/s':>11}{'median ms':>11}{'p99 ms':>9}{'failed':>8}")

@@ -50,9 +50,11 @@ NEEDS = ("own-engine", "haproxy", "pebble")
 HOST = "shop.example.com"
 HOSTS_PER_SERVICE = 50
 ISSUANCE_S_MAX = 600
-"""Seconds to wait for all certificates of the part `hosts`. The route change is then measured with those that exist."""
+"""Seconds to wait for all certificates of the part `hosts`. After a timeout, the route change is measured with the
+certificates that have been issued.
+"""
 SLOW_MS = 1000
-"""The latency from which a POST is reported as slow. It is the time after which the proxy retries a connection."""
+"""The latency at which a POST is reported as slow. It equals the delay before the proxy retries a connection."""
 POLL_INTERVAL_S = 0.01
 
 
@@ -122,7 +124,7 @@ def kill_leader(nodes: Lab, _number: int) -> None:
 
 
 def measure_endurance(nodes: Lab, ca: Pebble, sizes: argparse.Namespace) -> bool:
-    """Send POSTs while the cluster changes, and print their fate. Return True if each was executed exactly once."""
+    """Send POSTs while the cluster changes, and print the results. Return True if each POST was executed exactly once."""
     kinds: dict[str, tuple[int, Callable[[int], None]]] = {
         "rolling update": (sizes.updates, partial(update_tasks, nodes)),
         "route change": (sizes.route_changes, partial(change_route, nodes)),

@@ -269,7 +269,7 @@ class NodePorts(Protocol):
         ...
 
     def make_internet(self) -> Internet:
-        """Return the access to certificate authorities and to the public addresses of routed hosts."""
+        """Return the interface for reaching certificate authorities and the public addresses of routed hosts."""
         ...
 
     async def probe_connection(self, address: str) -> str:

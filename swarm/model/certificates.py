@@ -19,7 +19,9 @@ class CertificateProblem(StrEnum):
 
     NONE = ""
     NO_DNS = "no-dns"
-    """No address of the host is this cluster's. This is expected when a service is deployed before DNS is changed."""
+    """None of the host's addresses points at this cluster. This is expected when a service is deployed before DNS is
+    changed.
+    """
     WRONG_ADDRESS = "wrong-address"
     """One of the addresses of the host belongs to another server."""
     PORT_CLOSED = "port-closed"
@@ -34,12 +36,12 @@ class CertificateProblem(StrEnum):
     NO_PROXY = "no-proxy"
     """No ingress node is ready to answer the challenge."""
     CA_ERROR = "ca-error"
-    """The CA cannot be reached, or it reported an error of no other kind."""
+    """The CA cannot be reached, or it reported an error that fits none of the other kinds."""
 
 
 @frozen(weakref_slot=False)
 class AcmeOrder:
-    """An open order for a certificate. It is stored before the CA hears of it, so that a new leader can continue it."""
+    """An open order for a certificate. It is stored before it is sent to the CA, so that a new leader can continue it."""
 
     directory_url: str
     key: str = field(repr=False)

@@ -233,7 +233,7 @@ def compute_message_version(message: object) -> int:
     if isinstance(settings, ClusterSettings):
         return _compute_settings_version(settings)
     if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
-        # Every leader that knows releases understands the rest of a declaration.
+        # Only routes need a check: every leader that supports stack releases understands the other fields.
         return ROUTES_VERSION if any(service.routes for service in declaration.services) else FIRST_PROTOCOL_VERSION
     if isinstance(spec, CsiVolumeSpec):
         return CSI_VOLUMES_VERSION

@@ -172,7 +172,9 @@ def _remove_task_files(directory: Path) -> None:
 
 
 def _remove_proxies(directory: Path) -> None:
-    """Kill the proxies of the nodes under `directory`, and delete their in-memory files. Neither mentions the directory."""
+    """Kill the proxies of the nodes under `directory`, and delete their in-memory files. The general cleanup misses
+    both, because neither their command lines nor their paths contain `directory`.
+    """
     for file in directory.glob(f"*/{NODE_FILE}"):
         proxy_directory = find_proxy_directory(file.parent, os.environ.get("XDG_RUNTIME_DIR", ""))
         if proxy_directory is not None:

@@ -112,7 +112,7 @@ class AcmeClient:
         return _require_url(response.headers.get("location"), "the order")
 
     async def complete_order(self, account: AcmeAccount, order_url: str, host: str, key: str) -> bytes:
-        """Take an order from whichever state it is in to its end, and return the certificate chain."""
+        """Complete an order, starting from its current state, and return the certificate chain."""
         deadline, backoff = trio.current_time() + POLL_DURATION_S_MAX, Backoff(POLL_DELAY_S, POLL_DELAY_S_MAX)
         while True:
             response = await self._post(account.key, account.url, order_url)
@@ -137,7 +137,9 @@ class AcmeClient:
     async def _answer_challenge(
         self, account: AcmeAccount, order: Mapping[str, Any], *, is_pending: bool
     ) -> InternetResponse:
-        """Ask the CA to validate the order's host, unless it has begun. Raise the error of a failed validation."""
+        """Ask the CA to validate the order's host, unless validation has already begun. Raise the error of a failed
+        validation.
+        """
         url = _require_url(next(iter(_get_list(order, "authorizations")), None), "the order's authorization")
         response = await self._post(account.key, account.url, url)
         authorization = _parse_json(response)
@@ -217,7 +219,7 @@ def _convert_error_response(response: InternetResponse) -> AcmeError:
 
 
 def _convert_problem(problem: Mapping[str, Any], default_text: str, *, ends_order: bool) -> AcmeError:
-    """Convert a problem document (RFC 8555, section 6.7). An order has one host, so one subproblem says it all."""
+    """Convert a problem document (RFC 8555, section 6.7). An order has one host, so only the first subproblem is used."""
     subproblem = next((each for each in _get_list(problem, "subproblems") if isinstance(each, dict)), problem)
     detail, kind = subproblem.get("detail"), subproblem.get("type")
     text = f"the CA says: {detail}" if isinstance(detail, str) and detail else default_text

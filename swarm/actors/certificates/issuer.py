@@ -1,7 +1,8 @@
 """Implements the leader's `certificate-issuer` actor, which runs each host's next step when it is due.
 
 The hosts wait in a heap, ordered by the time of their next step. A change in the store wakes only the hosts that it
-affects, so the cost follows what is due and not the number of hosts. A host never has two jobs at once.
+affects, so the cost depends on the number of steps that are due, not on the number of hosts. A host never has two jobs
+at once.
 
 Hosts that only repeat a failed check have a heap of their own, and get at most half of the jobs. A deployer can route
 thousands of names that never answer, and their timeouts must not delay the other hosts.
@@ -35,7 +36,7 @@ STORE_WATCH_WINDOW = 256
 JOBS_MAX = 64
 """The maximum number of hosts whose steps run at once. Most of a step is spent waiting for a host that does not answer."""
 SLEEP_S_MAX = 6 * 3600.0
-"""The longest time for which a host sleeps. Sleeps use the monotonic clock, which stands still in a suspended machine."""
+"""The longest time for which a host sleeps. Sleeps use the monotonic clock, which stops while the machine is suspended."""
 STORE_RETRY_DELAY_S, STORE_RETRY_DELAY_S_MAX = 2.0, 60.0
 STORE_FAILURES_BEFORE_WARNING = 5
 """The number of consecutive failed writes at which a warning is logged. A few are normal during an election."""
@@ -54,7 +55,7 @@ class CertificateIssuer(Actor):
         self._due: dict[str, float] = {}
         """The monotonic time of each waiting host's next step. A running host has an entry if it was woken meanwhile."""
         self._heap: list[tuple[float, str]] = []
-        """The entries of `_due`, along with outdated ones, which are skipped."""
+        """A heap of the entries in `_due`. It also holds outdated entries, which are skipped when they are popped."""
         self._recheck_heap: list[tuple[float, str]] = []
         """The heap for hosts that have no certificate and whose last check failed."""
         self._running: set[str] = set()
@@ -149,7 +150,7 @@ class CertificateIssuer(Actor):
         if delay_s == inf:
             self._timers.pop(host, None)
         else:
-            # A step that is due a fraction of the clock's resolution from now must not run again without time passing.
+            # Enforce a minimum delay. With a delay below the clock's resolution, the step would repeat in a busy loop.
             self._schedule(host, trio.current_time() + (min(max(delay_s, 0.01), SLEEP_S_MAX) if delay_s > 0 else 0.0))
         self._wakeup.set()
 
@@ -164,5 +165,5 @@ class CertificateIssuer(Actor):
 
 
 def _list_hosts(service: object) -> set[tuple[str, bool]]:
-    """Return each host that a service routes, with whether it has TLS."""
+    """Return a (host, has_tls) pair for each host that the service routes."""
     return {(route.host, route.has_tls) for route in service.spec.routes} if isinstance(service, Service) else set()

@@ -23,13 +23,13 @@ from swarm.ports.network.internet import Internet, InternetError, InternetReques
 LOOKUP_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 5.0
 REDIRECT_PROBE_TIMEOUT_S = 2.0
-"""Seconds to wait in the search for a redirect loop. It is short because the first order waits for the result."""
+"""The timeout of the redirect loop probe, in seconds. It is short because the first order waits for the result."""
 ANSWER_BYTES_MAX = 256
 REDIRECT_PROBE_PATH = "/.well-known/swarm-redirect-check"
 
 
 async def resolve_host(internet: Internet, host: str) -> list[str]:
-    """Return the host's addresses. A lookup that fails counts as no address, since the next check repeats it."""
+    """Return the host's addresses. If the lookup fails, return an empty list; the next check repeats the lookup."""
     with trio.move_on_after(LOOKUP_TIMEOUT_S):
         try:
             return select_addresses(await internet.resolve(host))

@@ -1,8 +1,9 @@
 """Carries out the steps that `plan/certificates/steps.py` decides on, for one host at a time.
 
-Everything that the CA counts is committed first, with the leader's term: the account's key before it is registered, an
-order's key and tokens before it is placed, and its URL before it is validated. A deposed leader therefore cannot begin
-anything, and its successor finds all that it needs in the store.
+Before each request that counts against the CA's rate limits, the worker commits its state under the leader's term. It
+commits the account's key before registering the account, an order's key and rate limit tokens before placing the order,
+and the order's URL before requesting validation. A deposed leader therefore cannot start any of these requests, and the
+next leader can continue from the store.
 """
 
 from __future__ import annotations
@@ -79,7 +80,9 @@ class HostTimers:
 
 
 class CertificateWorker:
-    """The code of the issuer's jobs. Calls for different hosts may overlap. They raise `SwarmError` if the store fails."""
+    """The worker that runs the issuer's steps. Calls for different hosts may overlap. The methods raise `SwarmError` if
+    a write to the store fails.
+    """
 
     def __init__(self, ports: CertificatePorts) -> None:
         self._ports = ports
@@ -94,7 +97,9 @@ class CertificateWorker:
         self._order_slots = trio.Semaphore(ORDERS_MAX)
 
     async def run_step(self, host: str, timers: HostTimers) -> float:
-        """Take the host's next step. Return the seconds until the one after it, unless the store changes earlier."""
+        """Run the host's next step, and return the seconds until the following step is due. A change in the store may
+        make it due earlier.
+        """
         if steps.needs_automatic_certificate(self._view(), host):
             await self._prepare_account()
         now = self._clock.now()
@@ -120,7 +125,7 @@ class CertificateWorker:
         return 0.0
 
     async def clean_store(self) -> None:
-        """Delete the surplus certificates and the buckets that are full."""
+        """Delete the surplus certificates of unrouted hosts, and the rate limit buckets that have refilled."""
         await self._commit(lambda view, now: tuple(steps.list_surplus_certificates(view)[:DELETIONS_MAX]))
         if self._clock.is_synchronized or not self._view().routes.has_routes:
             await self._commit(lambda view, now: tuple(list_obsolete_buckets(view, now)[:DELETIONS_MAX]))
@@ -191,7 +196,7 @@ class CertificateWorker:
                 ):
                     try:
                         await client.fetch_directory(uses_cache=False)
-                    except AcmeError:  # it is reported if an order fails for the same reason
+                    except AcmeError:  # the error is reported later, if it also makes an order fail
                         self._synchronize_at = trio.current_time() + SYNCHRONIZE_RETRY_DELAY_S
         if (directory := client.directory) is not None and directory.terms != self._get_account(client).terms_url:
             await self._update_account(client, lambda account: evolve(account, terms_url=directory.terms))
@@ -224,7 +229,9 @@ class CertificateWorker:
         return {node.status.address for node in self._view().nodes()}
 
     def _filter_addresses(self, addresses: Sequence[str]) -> Sequence[str]:
-        """Return the addresses that the leader may contact. Private ones matter only to a private CA."""
+        """Return the addresses that the leader may contact. Private addresses, other than the nodes' own, are kept only
+        for a private CA.
+        """
         if not addresses or steps.get_settings(self._view()).acme_root:
             return addresses
         return drop_private_addresses(addresses, self._list_node_addresses())
@@ -236,7 +243,7 @@ class CertificateWorker:
         resolved = await probes.resolve_host(internet, host)
         addresses = self._filter_addresses(resolved)
         if resolved and not addresses:
-            # With split-horizon DNS or an entry in /etc/hosts, the CA sees other addresses, so it has to decide.
+            # With split-horizon DNS or an entry in /etc/hosts, the CA sees other addresses, so skip the check.
             return (), Problem(CertificateProblem.NO_PROXY, proxy_problem) if proxy_problem else None
         token, thumbprint = (
             encode_base64url(self._ports.entropy.bytes(TOKEN_BYTES)),
@@ -259,7 +266,7 @@ class CertificateWorker:
                 host, kind, lambda view, now: orders.record_failed_check(view, host, problem, now)
             )
             return
-        # The loop is looked for now, so that the command that waits for the certificate can report it.
+        # Probe for a redirect loop before ordering, so that the command that waits for the certificate can report it.
         has_loop = problem is None and await self._probe_redirects(host, addresses, timers)
         async with self._order_slots:
             try:
@@ -293,7 +300,7 @@ class CertificateWorker:
         await self._run_order(host, client, order, timers)
 
     async def _run_order(self, host: str, client: AcmeClient, order: AcmeOrder, timers: HostTimers) -> None:
-        """Place the order unless it has a URL, take it to its end, and store the outcome."""
+        """Place the order unless it has a URL, complete it, and store the outcome."""
         account = self._get_account(client)
         try:
             await self._register_account(client)
@@ -315,7 +322,7 @@ class CertificateWorker:
         await self._commit_for_order(
             host, order, lambda view, now: orders.record_issuance(view, host, certificate, now)
         )
-        # A CA whose windows are always in the past must not cause renewals in a tight loop.
+        # A CA whose renewal windows are always in the past must not cause renewals in a tight loop.
         timers.window_at = trio.current_time() + WINDOW_POLL_S_MIN
         log.info("obtained a certificate for %s", host)
 

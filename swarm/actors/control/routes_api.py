@@ -43,7 +43,7 @@ class RoutesApi(OperatorApiActor):
             removals = assessor.find_pending_removals(services)
             return wait.evaluate(view, services, routes, removals, self._clock.now(), self._clock.monotonic())
 
-        # The nodes' confirmations are not in the store, so the stream's periodic check does all the work.
+        # The nodes' confirmations are not in the store, so ignore store events and rely on the stream's polling.
         await stream_progress(
             self._store, self._clock, sink, lambda event: False, describe, lambda progress: not progress.waits_for
         )

@@ -238,7 +238,9 @@ class AgentSessions:
             self._mark_all_changed()
 
     def update_ingress(self, view: StoreView) -> None:
-        """Mark all sessions dirty if the cluster has got its first route or lost its last, or selects other ingress nodes."""
+        """Mark all sessions dirty if the cluster has gained its first route or lost its last one, or if the ingress
+        constraints have changed.
+        """
         ingress = None
         if view.routes.has_routes and view.cluster is not None:
             ingress = IngressSettings(constraints=view.cluster.settings.ingress.constraints)

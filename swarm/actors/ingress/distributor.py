@@ -3,7 +3,8 @@
 The stream is separate from the agent's session and uses the bulk lane, so that megabytes of certificates delay neither
 heartbeats nor assignments. Each turn rebuilds one batch of hosts or sends a bounded number of them.
 
-A page contains private keys. The node's right to them is therefore checked against the store before every page.
+A page contains private keys. Before sending each page, the actor therefore checks in the store that the recipient is
+still an ingress node.
 """
 
 from __future__ import annotations
@@ -63,14 +64,16 @@ class IngressDistributor(Actor):
         self._is_push_scheduled = False
 
     async def on_start(self) -> None:
-        """Mark all hosts before the first subscription is handled, so that an empty directory is never sent as complete."""
+        """Mark all hosts stale before the first subscription is handled, so that an empty directory is never sent as
+        complete.
+        """
         self._directory.clear()
         self._directory.mark_all_stale(self._get_view())
         self.keep_subscribed(self._store, WatchStore(WATCHED_KINDS), window=STORE_WATCH_WINDOW)
 
     @handles(Committed)
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
-        """Mark the hosts that have changed, and the nodes that may have lost the right to their stream."""
+        """Mark the hosts that have changed, and the nodes that may no longer be ingress nodes."""
         if message.is_initial:
             self._directory.mark_all_stale(message.view)
             self._due.update(dict.fromkeys(self._streams))
@@ -146,7 +149,7 @@ class IngressDistributor(Actor):
         self._push()
 
     def _send_pages(self) -> bool:
-        """Send about one batch of hosts in total. Return True if nodes remain due."""
+        """Send about one batch of hosts in total. Return True if more nodes may have a page to receive."""
         if self._announced_sequence != self._directory.sequence:
             self._announced_sequence = self._directory.sequence
             self._due.update(dict.fromkeys(self._streams))

@@ -61,9 +61,13 @@ class ReadProxyLog(Request[LogChunk]):
 
 @define
 class ProxyReport:
-    """The proxy's part of the node description. The `proxy` actor writes it, and the description reads it."""
+    """The proxy's part of the node description. The `proxy` actor writes it, and the agent reads it when it builds the
+    description.
+    """
 
     error: str = ""
     refused_certificates: tuple[tuple[str, str], ...] = ()
     is_outdated: Callable[[], bool] = lambda: False
-    """A function that returns True if the program was replaced. The periodic refresh of the description calls it."""
+    """A function that returns True if the proxy's binary was replaced on disk. It is called at each refresh of the node
+    description.
+    """

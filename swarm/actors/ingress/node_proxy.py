@@ -5,8 +5,8 @@
     a complete state with routes          applies it, starting the proxy if necessary
     that it has no routes to serve        stops the proxy and deletes its keys
 
-Losing the managers changes nothing, and neither does stopping this actor: the proxy outlives the daemon. On a node
-without routes, the actor has no job, timer or stream, and the `Proxy` is never created.
+The proxy keeps serving if the node loses contact with the managers or this actor stops, because the proxy outlives the
+daemon. On a node without routes, the actor has no job, timer or stream, and the `Proxy` is never created.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ RETRY_S, RETRY_S_MAX = 0.25, 10.0
 RESUBSCRIBE_S_MAX = 4.0
 """The maximum delay, in seconds, before a broken stream is reopened. A new session reopens it at once."""
 STABLE_RUN_S = 60.0
-"""Seconds that the proxy must run for its next exit to be followed by an immediate restart."""
+"""The uptime, in seconds, that resets the proxy's restart backoff."""
 MESH_TIMEOUT_S = 10.0
 """Seconds that the routing mesh may lack a hidden port before the node reports an error."""
 MESH_ERROR = "the routing mesh has not opened the ports of the routes; run `swarm doctor` for the cause"

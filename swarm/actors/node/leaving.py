@@ -104,7 +104,9 @@ class LeaveOperation:
                 await self.actors["tunnel"].ask(LeaveTunnels(), timeout_s=REQUEST_TIMEOUT_S)
 
     async def _remove_proxy(self) -> None:
-        """Stop the proxy and delete its keys. This comes last, because the leave can no longer fail and be undone."""
+        """Stop the proxy and delete its keys. This step cannot be undone, so it runs only once the leave can no longer
+        be aborted.
+        """
         try:
             await self.actors[PROXY_ACTOR_NAME].ask(RemoveProxy(), timeout_s=REQUEST_TIMEOUT_S)
         except SwarmError as error:

@@ -223,8 +223,8 @@ class Mesh(Actor):
     def _update_hidden_port(self, port: PortKey, content: NftMapContent) -> None:
         """Set the map elements of a hidden port, and track for how long it has had no task.
 
-        The port stays in the maps without tasks. Otherwise, any local program that listens on it would get the route's
-        requests.
+        The port stays in the maps even if it has no tasks. Otherwise, any local program that listens on it would get
+        the route's requests.
         """
         if port not in self._hidden_ports or not has_no_backends(content):
             self._cancel_empty_port_timer(port)
@@ -313,7 +313,7 @@ class Mesh(Actor):
 
     def _handle_update_result(self, outcome: bool | LinkError) -> None:
         """Schedule a full rebuild after a failure, and notify the managers if the failure persists."""
-        if not isinstance(outcome, LinkError):  # if it is False, another node on this host applies the same elements
+        if not isinstance(outcome, LinkError):  # False means that another node on this host applies the same elements
             self._report_hidden_ports(self._list_applied_hidden_ports())
         if outcome is not True:
             self._tables.invalidate()

@@ -73,8 +73,8 @@ def _label_counters(status: ProxyStatus) -> list[tuple[str, RouteCounters]]:
     else:
         sites = status.state.sites.values()
         services = {(site.host, target.path): target.service for site in sites for target in site.targets}
-    # Choose among all routes, used or not. Otherwise a route's first request could push another route, with all its past
-    # requests, into the sum.
+    # Apply the limit to all routes, including those without requests. Otherwise a route's first request could move
+    # another route, with all its past requests, into the `OTHER_SERVICES_LABEL` series.
     keys = sorted(services)
     rows = [(_format_labels(*key, services[key]), counted[key]) for key in keys[:REPORTED_ROUTES_MAX] if key in counted]
     if others := [counted[key] for key in keys[REPORTED_ROUTES_MAX:] if key in counted]:

@@ -117,7 +117,7 @@ class MetricsCollector(Actor):
             pulled = sum(counts.images_pulled for counts in self._images)
             collected += families.collect_image_metrics(pulled, sum(counts.pulls_failed for counts in self._images))
         if self._proxy is not None:
-            # A proxy that does not respond must not cost the node its other metrics.
+            # If the proxy does not respond, report it as down and still return the node's other metrics.
             try:
                 proxy_status = await self._proxy.ask(ReadProxyStatus(), timeout_s=PROXY_TIMEOUT_S)
             except SwarmError:

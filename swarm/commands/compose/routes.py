@@ -39,7 +39,7 @@ def _warn_about_misplaced_routes(fields: ComposeSection, deploy: ComposeSection)
         label.warn(f"a container label creates no route: move it to deploy.labels, or use {ROUTES_KEY}")
     if isinstance(deploy.place.value, dict) and (key := deploy.place.entries().get(ROUTES_KEY)) is not None:
         key.warn(f"ignored: {ROUTES_KEY} belongs directly under the service, not under deploy")
-    # Unknown extension keys are otherwise skipped in silence.
+    # Warn about likely mistakes, because unknown extension keys are otherwise ignored silently.
     for name, value in fields.place.entries().items() if isinstance(fields.place.value, dict) else ():
         if name.lower() in ("x-route", ROUTES_KEY) and name != ROUTES_KEY:
             value.warn(f"ignored: did you mean {ROUTES_KEY}?")

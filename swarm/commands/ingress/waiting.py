@@ -16,7 +16,9 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.routes import WatchRoutes
 
 DETACHED_TIMEOUT_S = 3.0
-"""The longest time that a command with `--detach` waits for the one report that names the CA's terms."""
+"""The longest time that a command with `--detach` waits for the first progress report, which names the CA's terms of
+service.
+"""
 _STATUS_HINT = "see `swarm route ls`"
 _FAILURE_HINT = (
     f"the change was applied, and the cluster keeps trying; {_STATUS_HINT}, or wait longer with --timeout 10m"

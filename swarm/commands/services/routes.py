@@ -32,8 +32,8 @@ def apply_route_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 def _keep_access_rules(stored: Sequence[Route], routes: Sequence[Route], removals: Sequence[str]) -> tuple[Route, ...]:
     """Return `routes` such that no host loses its `auth` or `allow` rule by accident. Raises `ValueError`.
 
-    A rule covers the whole host, but it is written on one route. It ends only if one command removes that route and adds
-    it again without the rule.
+    A rule covers the whole host, but it is written on one route. To remove the rule from a host that stays routed, a
+    single command must remove that route and add it again without the rule.
     """
     by_address = {route.address: route for route in routes}
     for key in ACCESS_KEYS:

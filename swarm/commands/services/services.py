@@ -378,7 +378,7 @@ def _print_history(context: Context, revisions: Iterable[Revision]) -> None:
 
 
 def _format_routes(routes: Iterable[RouteStatus]) -> Iterator[str]:
-    """Yield a line for each route, followed by those of its problems that no earlier route has."""
+    """Yield a line for each route, followed by its problems. A problem that several routes share is shown only once."""
     seen: set[str] = set()
     for route in routes:
         yield f"  {route.url}  {route.state}"

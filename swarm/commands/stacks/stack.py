@@ -135,7 +135,9 @@ def _show_plan(context: Context, declaration: StackDeclaration, result: DeployRe
 
 
 def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[StackFile]) -> None:
-    """Warn about each single-line secret that ends with a newline, unless only routes use it: they read it by lines."""
+    """Warn about each single-line secret that ends with a newline, unless only routes use the secret. Routes read a
+    secret line by line, so the newline is harmless.
+    """
     logins = {route.auth for spec in services for route in spec.routes}
     logins -= {use.name for spec in services for use in spec.task.files if use.kind is FileKind.SECRET}
     for file in files:

@@ -23,7 +23,7 @@ def build_routes_document(routes: Iterable[RouteStatus], report: TrafficReport) 
     """Convert the routes to the JSON objects that the page expects."""
     traffic = {(each.host, each.path): each for each in report.routes}
     silent = ", ".join(report.silent_nodes)
-    # The proxies count a canary's requests toward the route that it shares, so its own row has no figures.
+    # The proxies count a canary's requests toward the route that it shares, so its own row has no metrics.
     return [
         _build_row(route, None if route.share else traffic.get((route.host, route.path)), silent) for route in routes
     ]

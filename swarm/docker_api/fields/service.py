@@ -311,7 +311,7 @@ ENDPOINT_SECTION = SectionConverter(
 
 @frozen
 class ServiceLabelsConverter:
-    """The converter for a service's labels, among which Docker clients see its routes as `swarm.routes`."""
+    """The converter for a service's labels. Docker clients see the service's routes as the label `swarm.routes`."""
 
     def show(self, value: ServiceSpec, names: NameTranslator) -> Json:
         return STRING_MAP_CONVERTER.show(add_routes_label(value), names)

@@ -1,10 +1,10 @@
-"""Converts between a service's routes and the label `swarm.routes`, which Docker's clients use in their place.
+"""Converts between a service's routes and the label `swarm.routes`, through which Docker clients read and write routes.
 
 The label is never stored. It is converted to routes wherever a spec is written, and derived from the routes whenever a
 Docker client reads one, so the two cannot disagree.
 
-A release without routes may have stored a label of this name. It remains an ordinary label until a user sets it, so that
-an unrelated update neither fails nor exposes the service.
+A version of swarm that predates routes may have stored a label of this name. Such a label remains an ordinary label
+until a user sets it, so that an unrelated update neither fails nor exposes the service.
 """
 
 from __future__ import annotations

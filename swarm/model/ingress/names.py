@@ -8,7 +8,7 @@ entries and commands. They are therefore checked against a list of allowed chara
 - an address range has lowercase hex digits and `.:/`.
 
 The `normalize_` functions convert a user's notation to the stored form, and leave invalid text for the `find_` functions
-to report. The `find_` functions accept only the stored form, so that each value has a single spelling.
+to report. The `find_` functions accept only the stored form, so that each value has a single canonical form.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Validates a single route. The parser and the leader apply the same checks; `rules/route_rules.py` adds those of a spec."""
+"""Validates a single route. The parser and the leader apply the same checks; `rules/route_rules.py` adds the checks
+that need the whole service spec.
+"""
 
 from __future__ import annotations
 

@@ -15,7 +15,9 @@ from swarm.model.specs import IngressSettings
 from swarm.model.text.quote import quote_input
 
 ACME_ROOT_LENGTH_MAX = 64 << 10
-"""The maximum size of `--acme-root`, about 40 certificates. It is rewritten with every change to the cluster object."""
+"""The maximum size of `--acme-root`, about 40 certificates. The value is stored again with every change to the cluster
+object.
+"""
 TRUSTED_PROXIES_MAX = 1_000
 """The maximum number of trusted address ranges. Large CDNs publish a few hundred."""
 PEM_CERTIFICATE_PATTERN = re.compile(r"-----BEGIN CERTIFICATE-----\r?\n[A-Za-z0-9+/=\r\n]+-----END CERTIFICATE-----")

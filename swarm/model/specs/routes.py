@@ -63,9 +63,9 @@ class IngressSettings:
     acme_root: str = ""
     """The PEM certificates with which to verify the ACME server, or empty for the host's trust store."""
     trusted_proxies: tuple[str, ...] = ()
-    """The address ranges, in CIDR notation, whose forwarding headers are believed."""
+    """The address ranges, in CIDR notation, whose forwarding headers are trusted."""
     constraints: tuple[str, ...] = ()
-    """The placement constraints that select the ingress nodes. If empty, every node is one."""
+    """The placement constraints that select the ingress nodes. If empty, every node is an ingress node."""
     http_port: int = 80
     https_port: int = 443
     has_access_log: bool = False

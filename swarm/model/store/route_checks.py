@@ -86,7 +86,8 @@ def find_unseen_revision(view: StoreView, revision: Revision) -> Revision | None
     """Return a revision of another service that a new revision's author has not seen and whose routes may conflict.
 
     A new revision's `version` is the store version against which its routes were checked, or 0 if they are unchanged.
-    The request is then decided again, so the rules about hosts need not be part of the replicated state machine.
+    If such a revision exists, the store refuses the transaction and the leader validates the request again. The rules
+    about hosts therefore need not be part of the replicated state machine.
     """
     routes = revision.spec.routes if revision.version else ()
     hosts = {route.host for route in routes}

@@ -42,7 +42,9 @@ class RouteTable:
         """The revisions that route a wildcard or any host that it covers."""
         self._by_port: ConsumerIndex[int] = {}
         self._released: dict[int, None] = {}
-        """The hidden ports that revisions no longer use, oldest first. Snapshots omit it, so members may disagree."""
+        """The hidden ports that revisions no longer use, oldest first. Snapshots omit this list, so it may differ
+        between managers.
+        """
 
     # --- current routes --------------------------------------------------------------------------------------------
     @property
@@ -64,7 +66,7 @@ class RouteTable:
         return sorted(uses, key=lambda use: (use.route.path, bool(use.route.share), use.rank, use.service_name))
 
     def follow_redirects(self, hosts: Iterable[str]) -> set[str]:
-        """Return these hosts, and each host to which the redirects of any path go from them, directly or indirectly."""
+        """Return these hosts and every host that they redirect to, on any path, directly or through other redirects."""
         seen = set(hosts)
         pending = [*seen]
         while pending:

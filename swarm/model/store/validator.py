@@ -296,7 +296,8 @@ class TransactionValidator:
         self._ports.update({(port.protocol.value, port.published): None for port in list_ingress_ports(service.spec)})
 
     def _check_route_ports(self, service: Service) -> None:
-        # The overlay is not consulted, because no transaction changes the ports or routes of more than one service.
+        # The transaction's earlier changes are ignored, because no transaction changes the ports of more than one
+        # service.
         for text in find_route_port_conflicts(self._tables, service.id, service.spec):
             raise _make_refusal_error(RefusalCode.EXISTS, Kind.SERVICE, service.id, text)
 

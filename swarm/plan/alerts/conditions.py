@@ -48,9 +48,13 @@ SERVICE_STARTUP_GRACE_S = 600.0
 """The grace period while a task's first attempt is in progress. An image pull or a start period may take minutes."""
 DISK_GRACE_S = 60.0
 INGRESS_GRACE_S = 60.0
-"""Seconds for which an ingress node must serve no routes. Restarting its proxy or upgrading its daemon takes less."""
+"""Seconds for which an ingress node must serve no routes before the alert fires. Restarting its proxy or upgrading its
+daemon takes less time.
+"""
 EXPIRY_GRACE_S = 120.0
-"""Seconds for which a certificate must be expiring. After an outage of the whole cluster, renewal needs time to catch up."""
+"""Seconds for which a certificate must be close to expiry before the alert fires. After an outage of the whole cluster,
+renewal needs time to catch up.
+"""
 COPY_GRACE_S = 120.0
 """Seconds for which a copy must be overdue. After an outage of the whole cluster, replication needs time to catch up."""
 FIRST_COPY_GRACE_S = 900.0

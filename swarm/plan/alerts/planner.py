@@ -241,7 +241,8 @@ def _list_dependent_ingress_keys(event: Event) -> tuple[str, ...]:
         case HostCertificate(host=host) if any(
             isinstance(it, HostCertificate) and it.is_custom for it in (before, after)
         ):
-            # A custom wildcard takes the place of automatic certificates, and a host's custom one that of the wildcard.
+            # A custom wildcard overrides automatic certificates, and a host's own custom certificate overrides the
+            # wildcard.
             return (_ALL_CERTIFICATES,) if host.startswith("*.") else _list_certificate_keys(to_wildcard(host))
     return ()
 

@@ -1,6 +1,7 @@
 """Evaluates the check before an order, in which the leader fetches a made-up challenge from each address of a host. Pure.
 
-A deployer chooses the host name, and so the addresses. The result therefore holds nothing of a response but its status.
+A deployer chooses the host name, and therefore the addresses that are contacted. To avoid leaking a server's response,
+the result includes only its status code.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ def is_forbidden_address(text: str) -> bool:
 
 
 def _parse_destination(text: str) -> IPv4Address | IPv6Address:
-    """Parse an address. Return the IPv4 address inside it if that is where a connection would lead."""
+    """Parse an address. For an IPv4-mapped or NAT64 address, return the embedded IPv4 address."""
     address = ip_address(text)
     if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64_RANGE):
         return IPv4Address(address.packed[-4:])
@@ -103,7 +104,8 @@ def evaluate_probes(
         return problems.describe_stale_record(host, first.address)
     if is_silent:
         return problems.describe_closed_port(first.address, http_port)
-    # No address is this cluster's. That is the normal state of a site that is deployed before it moves here.
+    # None of the addresses points at this cluster. That is the normal state of a site that is deployed before it moves
+    # here.
     answer = f" (it answers with status {first.status})" if first.status else ""
     text = f"{host} leads to {first.address}, which is not this cluster{answer}: point it at this cluster; {checking}"
     return Problem(CertificateProblem.NO_DNS, text)

@@ -25,21 +25,26 @@ from swarm.plan.certificates.steps import (
 )
 
 OUTAGE_RETRY_DELAY_S, REFUSAL_RETRY_DELAY_S = 5.0, 60.0
-"""Seconds before the first retry when the CA is unavailable, and when it has refused. Each failure doubles the delay."""
+"""The initial retry delays, in seconds, after an outage of the CA and after a refusal by the CA. Each failure doubles
+the delay.
+"""
 ORDER_AGE_S_MAX = DAY_S
 """The age at which an order that makes no progress is replaced by a new one."""
 PROBLEM_REWRITE_DELAY_S = 300.0
-"""The minimum time between two writes of a check's changing result. Whoever controls a host's DNS can change it."""
+"""The minimum time between two writes of an address check's result. Without it, whoever controls a host's DNS could
+cause a write at every check.
+"""
 ISSUER_LENGTH_MAX = 100
 _EARLY_PROBLEMS = (CertificateProblem.NONE, CertificateProblem.NO_PROXY, CertificateProblem.NO_DNS)
 _PROBLEMS_HIDDEN_FROM_CHECK = (CertificateProblem.CAA, CertificateProblem.NEEDS_CUSTOM, CertificateProblem.CA_ERROR)
 
 
 def should_order(record: HostCertificate, problem: Problem | None, now: Instant) -> bool:
-    """Return True if an order follows a check that found `problem`.
+    """Return True if an order should be placed after an address check whose result is `problem`.
 
-    The check fails wrongly where the leader cannot reach the cluster's public address (hairpin NAT), so the CA gets the
-    last word: at once if the port looks closed or the host was validated before, and otherwise when the backoff ends.
+    The check gives a false negative if the leader cannot reach the cluster's public address (no hairpin NAT). An order
+    is therefore placed even after a failed check: at once if the port looks closed or the host already has a
+    certificate, and otherwise when the backoff ends.
     """
     if problem is None or record.is_requested:
         return True
@@ -55,7 +60,9 @@ def _mark_failing(view: StoreView, record: HostCertificate, now: Instant) -> Hos
 
 
 def _rank_problem(kind: CertificateProblem) -> int:
-    """Return how far a host with this problem has come. Progress is written at once, and can happen only so often."""
+    """Return a rank that is higher the closer the host is to getting a certificate. A rise in rank is stored without
+    waiting for `PROBLEM_REWRITE_DELAY_S`, which is safe because there are only a few ranks.
+    """
     return _EARLY_PROBLEMS.index(kind) if kind in _EARLY_PROBLEMS else len(_EARLY_PROBLEMS)
 
 
@@ -65,7 +72,7 @@ def record_failed_check(view: StoreView, host: str, problem: Problem, now: Insta
     if not record.awaits_check:
         record = evolve(_mark_failing(view, record, now), awaits_check=True, next_attempt_at=Instant(now + HOUR_S))
     elif record.problem_kind in _PROBLEMS_HIDDEN_FROM_CHECK:
-        return ()  # the CA knows better than a check that may be wrong
+        return ()  # keep the CA's error, which is more reliable than the address check
     elif now < record.changed_at + PROBLEM_REWRITE_DELAY_S and _rank_problem(problem.kind) <= _rank_problem(
         record.problem_kind
     ):
@@ -74,7 +81,9 @@ def record_failed_check(view: StoreView, host: str, problem: Problem, now: Insta
 
 
 def _apply_passed_check(record: HostCertificate) -> HostCertificate:
-    """Return the record without the failures whose cause was a check that now passes."""
+    """Return the record with its failures reset if the previous address check had failed. Call this after a check has
+    passed.
+    """
     if not record.awaits_check:
         return record
     return evolve(record, failures=0, awaits_check=False) if record.chain else clear_attempts(record)
@@ -83,7 +92,8 @@ def _apply_passed_check(record: HostCertificate) -> HostCertificate:
 def start_order(
     view: StoreView, host: str, key: str, problem: Problem | None, queues: TokenQueues, now: Instant
 ) -> Transaction:
-    """Return the changes that store a new order and take its tokens, or that postpone it if a limit forbids it.
+    """Return the changes that store a new order and take its rate limit tokens, or that postpone the order if a limit
+    has been reached.
 
     `problem` is the result of the check.
     """
@@ -99,7 +109,7 @@ def start_order(
         ((rate_limits.compute_token_wait_s(view, each, now), each) for each in checked), key=lambda pair: pair[0]
     )
     if wait_s and problem is not None:
-        # The check's result says more than the limit does, and a check that passes must still be noticed.
+        # Report the failed check, which is more useful than the rate limit, and keep checking so that a fix is noticed.
         record = set_problem(_mark_failing(view, record, now), problem)
         delay_s = max(wait_s, _compute_delay_limit_s(record, now))
         record = evolve(record, awaits_check=True, failures=record.failures + 1, next_attempt_at=Instant(now + delay_s))
@@ -128,12 +138,13 @@ def record_order_url(view: StoreView, host: str, url: str, now: Instant) -> Tran
 def discard_unplaced_order(view: StoreView, host: str, now: Instant) -> Transaction:
     """Return the changes that drop an order whose URL an earlier leader did not store.
 
-    The CA may have created the order, so the next one takes another of the account's tokens. It cannot have validated it.
+    The CA may have created the order, so the account's order token is not refunded. The CA cannot have validated the
+    order, so the certificate tokens are refunded.
     """
     record = get_record(view, host)
     assert record.order is not None, "the caller has checked that the order is still open"
     refunds = rate_limits.refund_tokens(view, host, record.order.buckets)
-    is_early = bool(record.chain) and now < record.renew_at  # only a request starts an order before the renewal time
+    is_early = bool(record.chain) and now < record.renew_at  # only `swarm cert renew` orders this early
     return (*save_record(view, evolve(record, order=None, is_requested=is_early), now), *refunds)
 
 
@@ -142,14 +153,14 @@ def record_failure(
 ) -> Transaction:
     """Return the changes that store a failed attempt and the time of the next one.
 
-    `follows_passed_check` is for a failure between a check and the start of its order.
+    `follows_passed_check` is True if the address check passed, but the attempt failed before the order was stored.
     """
     record = get_record(view, host)
     record = _mark_failing(view, _apply_passed_check(record) if follows_passed_check else record, now)
     order = record.order
     bucket_changes: Transaction = ()
     if order is not None and (error.ends_order or not order.url or now > order.started_at + ORDER_AGE_S_MAX):
-        # A failed validation is the only end of a placed order that proves that nothing was issued.
+        # Once an order has been placed, only a failed validation proves that no certificate was issued.
         is_unissued = not order.url or (error.ends_order and not error.status and bool(error.type))
         refunds = rate_limits.refund_tokens(view, host, order.buckets if is_unissued else ())
         bucket_changes = (*refunds, *abandon_order(view, record, now))

@@ -69,7 +69,7 @@ def describe_redirect_loop(host: str) -> Problem:
 
 
 def explain_acme_error(error: AcmeError, host: str, caa_identity: str, http_port: int) -> Problem:
-    """Return the problem that an error stands for. The CA's own words are kept unless the remedy is certain."""
+    """Return the problem that an error stands for. The CA's message is kept unless the remedy is certain."""
     address = _find_validated_address(error.text)
     match error.type:
         case "caa" if caa_identity and "SERVFAIL" not in error.text:

@@ -2,8 +2,8 @@
 
 Let's Encrypt enforces its limits with token buckets (https://letsencrypt.org/docs/rate-limits/), and the store holds a
 copy of each bucket that is not full. A token is taken in the transaction that starts the order, so no election can lose
-it. Other CAs have other limits or none, and are trusted to say so with Retry-After; only the limit on failed
-validations applies to all.
+it. Other CAs have different limits or none, and are expected to signal them with Retry-After. Only the limit on failed
+validations is applied to every CA.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from swarm.model.store.view import StoreView
 
 HOUR_S, DAY_S, WEEK_S = 3600.0, 86_400.0, 604_800.0
 MARGIN_S = 300.0
-"""Seconds by which a bucket refills later than the CA's, which takes its token only when the request arrives."""
+"""A safety margin, in seconds, that is added to a bucket's refill time. The leader takes a token before it sends the
+request, whereas the CA takes its token when the request arrives.
+"""
 RENEWAL_EXEMPTION_S = 120 * DAY_S
 """Seconds after an issuance during which Let's Encrypt counts another order as a renewal, even after the expiry."""
 _SECOND_LEVEL_LABELS = ("ac", "co", "com", "edu", "go", "gov", "ltd", "me", "ne", "net", "or", "org", "plc", "sch")
@@ -37,7 +39,7 @@ class RateLimit:
     is_refundable: bool = False
     """Whether the limit counts certificates rather than orders, so that a failed order gets its token back."""
     reserve: int = 0
-    """The number of tokens that this order must leave for others."""
+    """The number of tokens that this order must leave for other hosts."""
 
     @property
     def interval_s(self) -> float:

@@ -29,7 +29,8 @@ class RenewalWindow:
 def compute_default_renewal(not_before: float, not_after: float, now: Instant) -> Instant:
     """Return the renewal time of a new certificate, which is after two thirds of its lifetime.
 
-    A short certificate that the CA has backdated may be past that point already, and must not be renewed in a loop.
+    A short-lived certificate that the CA has backdated may be past that point already. To prevent a renewal loop, at
+    least half of the remaining lifetime must pass first.
     """
     two_thirds = not_before + (not_after - not_before) * 2 / 3
     return Instant(max(two_thirds, now + (not_after - now) / 2, now + RENEWAL_DELAY_S_MIN))

@@ -29,7 +29,9 @@ from swarm.plan.certificates.rate_limits import HOUR_S, get_failure_limit, take_
 CLOCK_TOLERANCE_S = 600.0
 """Seconds by which a record may be dated in the future before its backoff is attributed to a wrong clock."""
 UNROUTED_CERTIFICATES_MAX = 5000
-"""The number of automatic certificates that are kept for hosts without a route. Each takes about 4 KB on every manager."""
+"""The maximum number of automatic certificates that are kept for hosts without a route. Each takes about 4 KB on every
+manager.
+"""
 _PRIVATE_SUFFIXES = (".local", ".localhost", ".internal", ".home.arpa")
 
 
@@ -116,7 +118,9 @@ def clear_attempts(record: HostCertificate) -> HostCertificate:
 
 
 def abandon_order(view: StoreView, record: HostCertificate, now: Instant) -> Transaction:
-    """Return the changes that account for an order whose outcome will never be known: it may have failed validation."""
+    """Return the changes that count a dropped order against the limit on failed validations. An order that was placed
+    counts even if its outcome is unknown, because it may have failed validation.
+    """
     order = record.order
     return take_tokens(view, [get_failure_limit(order.directory_url, record.host)], now) if order and order.url else ()
 
@@ -131,7 +135,7 @@ def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
     if not is_automatic:
         is_served = is_routed_with_tls(view, host) and view.certificates.find_covering(host) is not None
         kind = StepKind.MONITOR if is_served and not host.startswith("*.") else StepKind.WAIT
-        # An expired certificate that is in use is looked at again, because the routes that it covers may go away.
+        # Check an expired certificate every hour, so that it is deleted once no route uses it.
         until = record.not_after if now < record.not_after else now + HOUR_S
         return HostStep(kind, until if record.chain else inf)
     is_backing_off = now < record.next_attempt_at and not record.is_requested
@@ -158,12 +162,15 @@ def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) 
 
 
 def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
-    """Return the record of a host for which nothing is ordered."""
+    """Return the updated record of a host that gets no automatic certificate. Clear its order and backoff, and drop its
+    certificate if that has expired and is unused.
+    """
     host, is_routed = record.host, is_routed_with_tls(view, record.host)
     record = clear_attempts(record)
     if not is_routed:
         record = set_problem(record, None)
-    # A certificate that is in use is never deleted. That would gain nothing, and a wrong clock would take the site down.
+    # Never delete a certificate that is in use, even if it has expired. Otherwise a wrong clock could take the site
+    # down.
     if record.chain and record.not_after <= now and not is_in_use(view, record):
         kept = HostCertificate(host, changed_at=record.changed_at, version=record.version)
         record = evolve(kept, problem=record.problem, problem_kind=record.problem_kind)
@@ -174,7 +181,9 @@ def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant)
 
 
 def needs_cleanup(view: StoreView) -> bool:
-    """Return True if the store may come to hold obsolete buckets or surplus certificates."""
+    """Return True if the store has rate limit buckets, which eventually become obsolete, or may have surplus
+    certificates.
+    """
     return bool(view.certificates.list_buckets()) or len(view.certificates.all()) > UNROUTED_CERTIFICATES_MAX
 
 

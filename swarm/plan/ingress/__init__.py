@@ -1,1 +1,1 @@
-"""Decides what the proxies of the ingress nodes serve, and when certificates are ordered. Pure."""
+"""Decides what the proxies of the ingress nodes serve, and assesses the state of routes. Pure."""

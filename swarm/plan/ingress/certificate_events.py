@@ -26,7 +26,7 @@ class CertificateAction(StrEnum):
 def describe_certificate_change(
     before: HostCertificate | None, after: HostCertificate | None
 ) -> tuple[CertificateAction, str] | None:
-    """Return the action and the text of the event for a change to a record, or None if the change is no event."""
+    """Return the action and the text of the event for a change to a record, or None if the change causes no event."""
     old_chain = "" if before is None else before.chain
     if after is None or (old_chain and not after.chain):
         return (CertificateAction.REMOVE, "") if old_chain else None
@@ -40,8 +40,8 @@ def describe_certificate_change(
             CertificateAction.RENEW if before and old_chain and not before.is_custom else CertificateAction.ISSUE,
             text,
         )
-    # The text changes with each attempt, since it names the time of the next one. Once orders have failed, so may the
-    # kind, because the results of the leader's checks alternate with those of the CA.
+    # Retries must not cause events. The problem's text is ignored, because it can change with each attempt. After a
+    # failed order, its kind is ignored too, because the results of the leader's checks alternate with the CA's errors.
     is_new_problem = (
         before is None or not before.problem or (before.problem_kind is not after.problem_kind and not before.failures)
     )

@@ -61,7 +61,7 @@ def is_certificate_in_use(view: StoreView, certificate: HostCertificate) -> bool
 def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[CertificateState, list[RouteProblem]]:
     """Return the state and the problems of the certificate of a host that is served over HTTPS.
 
-    No problem is an outage, so a certificate never fails a command.
+    None of these problems has the severity `OUTAGE`, so a certificate never fails a command.
     """
     record, certificate = view.certificates.get(host), view.certificates.find_covering(host)
     if certificate is None:
@@ -89,7 +89,8 @@ def _explain_missing_certificate(host: str, record: HostCertificate | None, now:
         return RouteProblem(ProblemKind.CERTIFICATE, Severity.PENDING, f"the certificate of {host} is being ordered")
     if record.problem_kind is CertificateProblem.NO_DNS:
         return RouteProblem(ProblemKind.NO_DNS, Severity.NOTE, record.problem)
-    # The leader's own check can fail wrongly behind NAT, so the first order may succeed in spite of the problem.
+    # The leader's own check can give a false negative behind NAT, so the first order may succeed in spite of the
+    # problem.
     is_first_order = record.order is not None and not record.failures
     cause = _describe_cause(record, now)
     text = cause if cause.startswith(f"{host} ") else f"{host} has no certificate: {cause}"
@@ -97,7 +98,7 @@ def _explain_missing_certificate(host: str, record: HostCertificate | None, now:
 
 
 def describe_expiry(certificate: HostCertificate, now: Instant) -> str:
-    """Say when the certificate expires, and why it has not been replaced."""
+    """Return a message that says when the certificate expires, and why it has not been replaced."""
     left_s = certificate.not_after - now
     when = f"expires in {format_span(left_s)}" if left_s > 0 else f"expired {format_span(-left_s)} ago"
     text = f"the certificate of {certificate.host} {when}"

@@ -1,4 +1,4 @@
-"""Records, in the transaction that changes a service's routes, what the store must remember about them. Pure."""
+"""Adds route ranks, guest hosts and a concurrency check to a transaction that changes a service's routes. Pure."""
 
 from __future__ import annotations
 

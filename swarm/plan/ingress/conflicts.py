@@ -92,7 +92,9 @@ def _check_new_route(route: Route, others: dict[str, RouteUse], *, needs_primary
 
 
 def rank_routes(view: StoreView, service: Service) -> dict[str, int]:
-    """Return `Service.route_ranks` for a service's new spec. A new route ranks behind those that have its key."""
+    """Return `Service.route_ranks` for a service's new spec. A new route ranks behind the existing routes with the same
+    key.
+    """
     stored = view.service(service.id)
     old_keys = set() if stored is None else set(map(make_route_key, stored.spec.routes))
     keys = set(map(make_route_key, service.spec.routes))
@@ -118,7 +120,7 @@ class _RedirectGraph:
     def find_cycles(self, redirects: Collection[Route]) -> Iterator[RouteConflict]:
         """Yield a conflict for each of these redirects that sends the requests for some path around in a cycle."""
         for route in {(route.redirect, route.path): route for route in redirects}.values():
-            # A redirect keeps the path, but a longer path can take another way at a later host.
+            # A redirect keeps the path, but a longer path may match a different route at a later host.
             paths = [route.path]
             seen = set(paths)
             while paths:

@@ -1,11 +1,12 @@
 """Tracks the routed hosts on the leader: their entries, and what each ingress node has received and confirmed. Pure.
 
 A subscription stores the names of changed hosts instead of queued messages, and a page is built from the current
-entries when the node can accept one. The full state is just the case in which every host is marked. Removed hosts
-are marked too, so a node that falls too far behind loses its marks and starts over with the full state.
+entries when the node can accept one. The full state is just the case in which every host is marked. Removed hosts are
+marked too, so the marks could grow without bound. If a node falls too far behind, its marks are therefore dropped and
+it starts over with the full state.
 
 The digest of the state is the sum of the entries' hashes. A change updates it in constant time, and every leader
-computes the same one, so after an election a node that is up to date receives no host again.
+computes the same digest, so after an election no hosts are resent to a node that is up to date.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ class IngressSubscription:
 
     id: str
     offered_digest: bytes | None = field(repr=False)
-    """The digest of the node's state, which is empty if that is unknown, or None once the first page has been built."""
+    """The digest that the node sent when it subscribed. It is empty if the node needs the full state, and None once the
+    first page has been built.
+    """
     unsent: dict[str, None] = field(factory=dict)
     """The hosts that have changed since they were last sent, in order."""
     sent: int = 0
@@ -87,7 +90,8 @@ class IngressDirectory:
     def refresh_batch(self, view: StoreView, on_failure: Callable[[str, Exception], None]) -> bool:
         """Rebuild the settings and a batch of stale hosts. Return True if stale hosts remain.
 
-        A host that cannot be built is passed to `on_failure` and removed. Its old entry might lack new access rules.
+        A host that cannot be built is passed to `on_failure` and removed, because its old entry might lack new access
+        rules.
         """
         settings = build_proxy_settings(view)
         if settings != self._settings:

@@ -65,7 +65,7 @@ def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collectio
     old_ports = {route.port for route in old_routes.values()}
     are_ports_served = old_ports.issuperset(route.port for route in routes)
     if moved and are_ports_served and has_equivalent_tasks(evolve(old_spec, routes=()), evolve(spec, routes=())):
-        return numbers  # the running tasks can stay, so the routes switch to the numbers that those ports have
+        return numbers  # no task is replaced, so each changed route reuses the hidden port of its new target port
     for route, old in moved:
         # Routes that shared a number may now go to different ports. Only one of those ports can keep the number.
         if targets.setdefault(old.hidden_port, route.port) == route.port:
@@ -74,7 +74,8 @@ def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collectio
 
 
 def _map_reusable_numbers(view: StoreView, service: Service | None, inherited: Mapping[int, int]) -> dict[int, int]:
-    """Return, by port, a number that goes to that port and no other in the old and new specs and in all running tasks.
+    """Map each target port to a hidden port that a new route can reuse. A hidden port qualifies if it forwards only to
+    that target port in the old spec, the new spec and all running tasks.
 
     `inherited` maps the numbers that the new spec already has to their ports.
     """
@@ -94,7 +95,7 @@ def _map_reusable_numbers(view: StoreView, service: Service | None, inherited: M
 
 
 def _iter_free_numbers(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Iterator[int]:
-    """Yield the free numbers, those that were released last at the end. Raises PRECONDITION once they run out."""
+    """Yield the free hidden ports, with the most recently released ones last. Raises PRECONDITION once they run out."""
     # Each service starts at its own offset, so that concurrent requests rarely choose the same number. The store
     # refuses the later request if they do.
     offset = zlib.crc32(id.encode())

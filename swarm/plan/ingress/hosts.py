@@ -1,4 +1,4 @@
-"""Builds the entries that ingress nodes receive from the store, and finds the hosts that a store event affects. Pure."""
+"""Builds, from the store, the entries that ingress nodes receive, and finds the hosts that a store event affects. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def build_routed_host(view: StoreView, host: str) -> RoutedHost | None:
 
 
 def build_proxy_settings(view: StoreView) -> ProxySettings:
-    """Return the settings of all proxies. Of the ACME account, they contain only the thumbprint."""
+    """Return the settings of all proxies. They include the ACME account's thumbprint, but not its key."""
     if view.cluster is None:
         return ProxySettings()
     settings = view.cluster.settings.ingress

@@ -32,7 +32,9 @@ class IngressHealth:
     skipped_routes: dict[str, list[RouteProblem]]
     """The nodes' reports that they have left out a route, by the route's host."""
     refused_ports: dict[str, list[tuple[str, str]]]
-    """The names of the serving nodes that cannot open a port, each with the reason, by port, such as `61000/tcp`."""
+    """A (node name, reason) pair for each serving node that cannot open a port. The key is the port, such as
+    `61000/tcp`.
+    """
     serving_count: int
     """The number of reachable ingress nodes whose proxy works."""
 

@@ -41,7 +41,9 @@ class HostOwnership:
     """The ownership of hosts as it affects one service. It is valid only while the view does not change."""
 
     def __init__(self, view: StoreView, service: Service, owns_name: Callable[[str], bool] | None = None) -> None:
-        """`service` has the new spec. `owns_name` tells whether a deployer who makes the change owns a service."""
+        """`service` has the new spec. If a deployer makes the change, `owns_name` returns True for the names of the
+        services that the deployer owns. For any other author, `owns_name` is None.
+        """
         self._view = view
         self._service = service
         self._stack = get_owning_stack(service.spec)
@@ -124,7 +126,7 @@ def _strip_backend(route: Route) -> Route:
 
 
 def describe_foreign_hold(host: str, hold: HostHold) -> str:
-    """Say whom a host belongs to. The text names no path, port or secret of the other stack."""
+    """Return a message that names the host's owner. The text names no path, port or secret of the other stack."""
     stack = find_stack(hold.service.spec)
     owner = f"stack {stack}" if stack else f"service {hold.service.spec.name}"
     if hold.host == host:

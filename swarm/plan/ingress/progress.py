@@ -35,23 +35,26 @@ CERTIFICATE_WAIT_S = 60.0
 the change means that neither a new leader nor an unchanged redeploy starts the wait over.
 """
 PORT_REPORT_DELAY_S = 2.5
-"""Seconds after a task's start by which its node has reported a closed port. Only then does no report mean an open port."""
+"""The maximum time, in seconds, from a task's start until its node reports a closed port. After that time, a port that
+has not been reported is assumed to be open.
+"""
 NODE_FAILURE_GRACE_S = 5.0
 """The grace period while no node serves routes. It is short because the cause rarely goes away by itself."""
 STARTUP_WAIT_S = 120.0
 """Seconds after a task's start during which a closed port fails no command, unless the task has a health check. Until
-then, a wrong port cannot be told from a program that starts slowly.
+then, a wrong port cannot be distinguished from a program that starts slowly.
 """
 URLS_MAX = 10
 PROBLEMS_MAX = 20
 LETS_ENCRYPT_TERMS_URL = "https://letsencrypt.org/repository/"
-"""The page with the default CA's terms, which is named until its directory has been fetched."""
+"""The page with Let's Encrypt's terms of service. It is shown until the URL in the CA's directory is known."""
 _TASK_PROBLEM_KINDS = (ProblemKind.NO_TASK, ProblemKind.PORT_CLOSED)
 _UNSERVED_SEVERITIES = (Severity.OUTAGE, Severity.PENDING)
 
 
 class RouteWait:
-    """The wait of one command. It fails once one cause has blocked the routes for its grace period.
+    """The state of one command's wait for routes. The wait fails once a single cause has blocked the routes for its
+    grace period.
 
     The usual grace period is `patience_s` seconds. If that is 0, the wait never fails.
     """
@@ -95,7 +98,7 @@ class RouteWait:
             return evolve(progress, waits_for=_summarize(blockers), failure=next(overdue, ""))
         if self._unblocked_since_s is None:
             self._unblocked_since_s = now_s
-        # The limit keeps a service whose tasks are constantly replaced from holding the command for good.
+        # The limit keeps a service whose tasks are constantly replaced from blocking the command forever.
         may_check = now_s - self._unblocked_since_s < PORT_REPORT_DELAY_S
         if may_check and any(_has_unverified_port(view, service, now) for service in services):
             return evolve(progress, waits_for="checking that the tasks accept connections")

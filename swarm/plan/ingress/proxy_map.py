@@ -131,11 +131,12 @@ def list_counted_routes(entries: Mapping[str, str]) -> dict[str, tuple[str, str]
 
 
 def plan_map_edits(old: Mapping[str, str], new: Mapping[str, str]) -> list[MapEdit]:
-    """Return the edits that turn `old` into `new`, in an order in which every request is handled as by one of the two.
+    """Return the edits that turn `old` into `new`, ordered so that each request is handled according to either the old
+    or the new map.
 
     Access rules are added before the routes that name them, and deleted after them. A request falls back from a longer
     path to a shorter one and then to a wildcard, so routes are added from the most specific one and deleted from the
-    least specific one. Otherwise a request could briefly match a route that is right for it in neither version.
+    least specific one. Otherwise a request could briefly match a route that neither map would choose for it.
     """
     changed = sorted((key for key, value in new.items() if old.get(key) != value), key=_rank_key, reverse=True)
     deleted = sorted(old.keys() - new.keys(), key=_rank_key)

@@ -59,10 +59,11 @@ def parse_counters(table: str, entries: Mapping[str, str]) -> tuple[RouteCounter
 
 
 def unwrap_counters(counters: Iterable[RouteCounters], previous: Iterable[RouteCounters]) -> tuple[RouteCounters, ...]:
-    """Extend HAProxy's 32-bit counters, given the previous result of this function for the same process.
+    """Correct HAProxy's 32-bit counters for wraparound, given the previous result of this function for the same
+    process.
 
-    The counters of a route wrap one by one. Prometheus would take the drop in their sum for a restart, and count the
-    remainder as new requests.
+    The counters of a route wrap one by one. Prometheus would interpret the drop in their sum as a restart, and count
+    the remainder as new requests.
     """
     large = {(route.host, route.path): route for route in previous if route.requests >= COUNTER_MODULUS // 2}
     return tuple([_unwrap_route(route, large.get((route.host, route.path))) for route in counters])

@@ -73,11 +73,15 @@ class ProxyState:
     certificates: Mapping[str, ServerCertificate] = field(factory=dict)
     """The certificates by host, which may be a wildcard."""
     empty_ports: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds, or that another program has. Requests get status 503 at once."""
+    """The hidden ports that have had no task for ten seconds, or that another program has bound. Requests for them get
+    status 503 at once.
+    """
 
 
 SKIPPED_ROUTE_REASON = "its version of swarm does not support the host name, a path or a redirect; upgrade the node"
-"""The reason that a proxy reports for a host if it has left out a route, which only a newer leader can have accepted."""
+"""The reason that a proxy reports for a host if it has skipped one of the host's routes as invalid. This happens only
+if a newer leader has accepted the route.
+"""
 
 LATENCY_BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10000)
 """The upper bounds of the buckets of the latency histogram."""

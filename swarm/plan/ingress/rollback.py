@@ -27,8 +27,8 @@ def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: 
 
 
 def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
-    """Return `spec` with the service's current routes on each host where those of `spec` would be refused, or would
-    expose another service, and the names of those hosts.
+    """Return the spec to roll back to, and the contested hosts. A host is contested if its routes in `spec` would be
+    refused or would leave another service unprotected. Such a host keeps the service's current routes.
     """
     if spec.routes == service.spec.routes:
         return spec, []
@@ -46,7 +46,9 @@ def _keep_current_routes(target: ServiceSpec, current: ServiceSpec, hosts: Colle
 
 
 def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Route]:
-    """Return the routes with the ports on which the tasks of `target` listen, where a hidden port identifies them."""
+    """Return the routes, adjusted to the tasks of `target`. If `target` forwards a route's hidden port to a different
+    port, the route takes that port and its protocol.
+    """
     backends = {route.hidden_port: route for route in target.routes if route.hidden_port}
     return [
         evolve(route, port=old.port, protocol=old.protocol)

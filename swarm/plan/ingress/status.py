@@ -1,4 +1,4 @@
-"""Decides the state of each route and words its problems. Pure.
+"""Decides the state of each route and describes its problems. Pure.
 
 The waiting commands, `svc why`, `route ls` and `doctor` all display the results of `RouteAssessor`, so they cannot
 disagree. A route is examined in the order in which a request travels: the ingress nodes, the certificate, the other
@@ -30,7 +30,7 @@ from swarm.plan.ingress.sites import build_site, choose_serving_routes
 from swarm.plan.slices import Slices
 
 LISTEN_GRACE_S = 10.0
-"""Seconds that a new task has to open its port. The routing mesh keeps connections away from it for as long."""
+"""Seconds that a new task has to open its port. The routing mesh keeps connections away from the task during that time."""
 TASK_START_GRACE_S = 60.0
 """Seconds for which a service's first tasks may be starting before its routes count as unavailable."""
 NODE_PROBLEMS_MAX = 5
@@ -251,7 +251,9 @@ def sort_problems(problems: Iterable[RouteProblem]) -> list[RouteProblem]:
 
 
 def _check_role(service: Service, route: Route, primary: RouteUse, canary: RouteUse | None) -> Iterator[RouteProblem]:
-    """Yield a problem if the route does not get the requests that it asks for. `primary` and `canary` get them."""
+    """Yield a problem if the route does not receive its configured share of the requests. `primary` and `canary` are
+    the routes that the proxies use for its path.
+    """
     name, address = service.spec.name, route.address
     if primary.service_id == service.id and bool(primary.route.share) == bool(route.share):
         if route.share:

@@ -1,7 +1,7 @@
 """Defines the updates that the leader sends to an ingress node, and the node's table of them. Pure.
 
 A change of many hosts is split into pages. The node collects the pages and uses none of them until the last one has
-arrived, so that its proxy never serves a part of the state.
+arrived, so that its proxy never serves a partial state.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ class IngressCheckpoint:
     sequence: int
     """The number of the leader's latest change, which the node confirms. Each leader counts from 1."""
     digest: bytes = field(repr=False)
-    """A digest of all hosts, with which the node shows the next leader that it needs none of them again."""
+    """A digest of all hosts, which the node sends when it resubscribes. If the digest is still current, the leader does
+    not resend the hosts.
+    """
     settings: ProxySettings = ProxySettings()
 
 

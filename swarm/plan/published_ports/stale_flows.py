@@ -32,8 +32,8 @@ class FlowTarget:
     is_unanswered: bool = False
     """True to match only TCP connections that have not received a reply yet."""
     tcp_port: int = 0
-    """The port of those connections, or 0 for all ports. Another node's address also serves the other services, whose
-    newest connections have no reply yet either.
+    """The port of the unanswered TCP connections to match, or 0 for all ports. The port matters because all services on
+    another node share that node's address, and their newest connections are unanswered too.
     """
 
 

@@ -24,8 +24,9 @@ def pass_on_access_rules(
     """Return the transaction with a new revision of each service that inherits a rule, and warnings about the rules
     that no service inherits.
 
-    Call this after `authorize_changes`. The author needs no right to these services, because their clients notice no
-    change. `declared` has the specs of a release; a service that it routes without a rule does not inherit that rule.
+    Call this after `authorize_changes`. The author needs no permission to change the inheriting services, because their
+    clients notice no change. `declared` holds the specs of a release. A service whose declared spec routes the host
+    without a rule does not inherit that rule.
     """
     abandoned = [*_find_abandoned_rules(view, transaction)]
     if not abandoned:
@@ -52,7 +53,8 @@ def pass_on_access_rules(
 
 
 def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return warnings about the other services that a request for `spec` puts under a rule, or makes inherit one.
+    """Return warnings about the other services that would be covered by an `auth` or `allow` rule of `spec`, or that
+    would inherit a rule from a host that `spec` no longer routes.
 
     A release needs no such warnings, because it gives every service the rules that its file declares.
     """

@@ -178,7 +178,7 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     """Return the spec to use when rolling back to the revision `target`.
 
     This is the spec of `target`. However, if the service has been scaled since the revision that followed `target`, the
-    current replica count is kept. So are the routes that have changed since then.
+    current replica count is kept. Routes that have changed since that revision are kept too.
     """
     begun = view.revision(service.id, RevisionNumber(target.number + 1))
     scaled = begun is not None and begun.spec.mode != service.spec.mode

@@ -96,7 +96,9 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
 
 
 def _iter_intended_specs(view: StoreView, ctx: StepContext) -> Iterator[ServiceSpec]:
-    """Yield the specs that the release applies. A rollback also intends the services that it skips to stay as they are."""
+    """Yield the specs that the release applies. For a rollback, also yield the current specs of the services that it
+    leaves unchanged.
+    """
     changed = {step.name for step in ctx.release.steps if step.kind == "service" and step.verb is not StepVerb.WAIT}
     yield from (spec for spec in ctx.declaration.services if spec.name in changed)
     if ctx.release.is_restoring:

@@ -98,7 +98,8 @@ def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
 
 def _list_released_ports(spec: ServiceSpec, inventory: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
     """Return the protocol and number of each port that may become available to others when this service is removed."""
-    # A service that gives way to routes frees the proxies' ports, and so do routes that give way to such a service.
+    # The proxies' ports are freed in two cases: the service occupies them and the new stack has routes, or the service
+    # has routes and the new stack has none.
     freed = list_occupied_tcp_ports(spec) if do_routes_remain else inventory.proxy_ports if spec.routes else ()
     for_proxies = [number for number in inventory.proxy_ports if number in freed]
     return [*_list_port_keys(spec), *((PortProtocol.TCP.value, number) for number in for_proxies)]

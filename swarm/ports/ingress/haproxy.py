@@ -48,11 +48,13 @@ log = logging.getLogger("swarm.proxy")
 MAP_EDITS_MAX = 100
 """The number of edits above which replacing the whole map is faster."""
 DRAIN_S = 1.0
-"""The time that busy clients get to leave a replaced process before it closes its idle connections."""
+"""Seconds for which a replaced process asks active clients to reconnect, before it closes its idle connections."""
 STALE_RULES_S_MAX = 15.0
-"""The time for which a replaced process accepts requests. A new connection may take ten seconds to send its first one."""
+"""The time for which a replaced process accepts requests. A new connection may take ten seconds to send its first
+request.
+"""
 STOP_GRACE_S = 2.0
-"""The time that requests in progress get when the proxy is stopped for good."""
+"""The grace period, in seconds, for requests in progress when the proxy is stopped permanently."""
 KILL_TIMEOUT_S = 10.0
 
 
@@ -83,7 +85,7 @@ class HAProxy:
         """The process whose counters were read last, and the result."""
 
     async def restore(self) -> bool:
-        """Adopt the running process, or start one from the files. Return False if there are none."""
+        """Adopt the running process, or start one from the files. Return False if there are no files."""
         with _translate_os_errors():
             await self._adopt()
             if self._files is None:
@@ -252,7 +254,8 @@ class HAProxy:
         except ProxyError as error:
             if not (self._bundles and str(error).startswith(START_FAILURE)):
                 raise
-            # One unusable certificate prevents the start. The runtime API refuses them individually.
+            # One unusable certificate prevents the start. Start without certificates, and then add them through the
+            # runtime API, which rejects only the unusable ones.
             files.write_certificate_list(())
             files.write_pending_hosts(self._bundles)
             self._process = proxy_process.start_process(*arguments)

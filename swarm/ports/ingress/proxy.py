@@ -25,8 +25,8 @@ class Proxy(Protocol):
     async def apply(self, state: ProxyState) -> Mapping[str, str]:
         """Make the proxy serve `state`, and start it if it is not running. Only the differences are sent.
 
-        Return the reason for each certificate that the proxy refused, by host, and `SKIPPED_ROUTE_REASON` for each
-        host of which it left out a route. Raises ProxyError.
+        Return the reason for each certificate that the proxy refused, by host, and `SKIPPED_ROUTE_REASON` for each host
+        with a route that the proxy skipped. Raises ProxyError.
         """
 
     async def wait_for_exit(self) -> None:

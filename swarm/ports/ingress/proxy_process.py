@@ -32,7 +32,9 @@ from swarm.ports.system.processes import ProcessId
 START_TIMEOUT_S = 120.0
 """The time limit for a start, most of which is spent loading certificates."""
 LOG_ROTATION_BYTES = 8 << 20
-"""The size at which the log is rotated. It is checked after at most 4 MB, and one previous file is kept."""
+"""The size at which the log is rotated. The size is checked at least once per 4 MB of output, and one previous file is
+kept.
+"""
 _PACKAGE_USER = "haproxy"
 _UNASSIGNED_ID = 65533
 """The user and group ID to use if the package's user is missing. Tasks that run as `nobody` (65534) cannot signal it."""
@@ -157,7 +159,7 @@ def start_process(
 
 @contextmanager
 def open_log_pipe(log_path: Path) -> Iterator[int]:
-    """Start a log writer, and yield the file descriptor from which it is fed."""
+    """Start a log writer, and yield the write end of its input pipe."""
     read_end, write_end = os.pipe()
     try:
         subprocess.run(

@@ -21,7 +21,9 @@ PAYLOAD_BYTES_MAX = 12_000
 
 
 class RuntimeApi:
-    """The runtime API of one HAProxy process. Every method raises ProxyError if the process does not cooperate."""
+    """The runtime API of one HAProxy process. Every method raises ProxyError if the process is unreachable or a command
+    fails.
+    """
 
     def __init__(self, socket: Path) -> None:
         self._socket = socket
@@ -67,7 +69,9 @@ class RuntimeApi:
         return ""
 
     async def abort_certificate(self, host: str) -> None:
-        """Discard an uncommitted change to a host's certificate, if any. It would block changes to all others."""
+        """Discard an uncommitted change to a host's certificate, if any. An open transaction would block changes to all
+        other certificates.
+        """
         await self._send(f"abort ssl cert {format_certificate_path(host)}")
 
     async def remove_certificate(self, host: str) -> None:
@@ -105,7 +109,7 @@ class RuntimeApi:
             raise ProxyError(f"HAProxy has not answered for {COMMAND_TIMEOUT_S:.0f} seconds") from None
         except (OSError, trio.BrokenResourceError) as error:
             raise ProxyError(f"cannot reach HAProxy: {error}") from None
-        # Even an empty reply ends with a newline. Without one, success cannot be told from a crash.
+        # Even an empty reply ends with a newline. If the newline is missing, HAProxy may have crashed.
         if not reply.endswith(b"\n"):
             raise ProxyError("HAProxy closed the connection without an answer")
         return reply.decode(errors="replace").strip()

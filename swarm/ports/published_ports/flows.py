@@ -25,7 +25,9 @@ and list all flows.
 _ANY_UDP_PORT = b"any"
 """The placeholder for the port in a key that matches all UDP flows to an address."""
 _UNREPLIED_TCP = b"new"
-"""The prefix of the port in a key that matches unreplied TCP connections. Without a port, it matches all of them."""
+"""The marker in a key that matches unreplied TCP connections. A port number may follow it; otherwise the key matches
+all ports.
+"""
 
 
 def delete_conntrack_flows(targets: AbstractSet[FlowTarget]) -> int:

@@ -1,7 +1,8 @@
 """Finds the nodes whose hidden ports a relay cannot reach.
 
-Those nodes accept a relay only over IPv4 and only if no router has lowered the TTL. The routing table alone cannot tell:
-cloud networks have gateways that do not lower it. A node behind a gateway is therefore probed until it has answered once.
+A node accepts a relay's connections only over IPv4, and only if no router has lowered the TTL. The routing table does
+not show whether that happens, because some gateways in cloud networks do not lower the TTL. A node behind a gateway is
+therefore probed until it has answered once.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 - A proxy serves only committed states of a host, and never returns to an earlier one. A missing host is a state too,
   so a proxy cannot lose routes when its daemon restarts or the leader changes.
 - A host is never open while one of its routes has `auth` or `allow`, and never routes to another service's port.
-- Only a node that has been an ingress node gets a state, and a proxy is stopped only for a reason.
+- Only a node that has been an ingress node gets a state, and a proxy is not stopped while it has routes to serve.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.sim.machine import SimMachine
 
 LATE_STOP_S = 30.0
-"""Seconds by which the decision to stop a proxy may precede its start, because they travel on different connections."""
+"""Seconds by which the decision to stop a proxy may precede the proxy's start. The decision and the routes reach the
+node on different connections, so they can arrive out of order.
+"""
 
 
 def find_proxy_problem(store: Store, proxies: Mapping[NodeId, MemoryProxy]) -> str:
