@@ -51,6 +51,19 @@ def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) 
     return lost
 
 
+def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[Route]) -> set[ServiceId]:
+    """Return the other services whose rules keep a third service protected once the stored `service` gets these routes."""
+    holders: set[ServiceId] = set()
+    for key in ACCESS_KEYS if service.spec.routes != routes else ():
+        old, new = ({route.host for route in each if getattr(route, key)} for each in (service.spec.routes, routes))
+        for host in old - new:
+            others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
+            protected = {use.service_id for use in others if getattr(use.route, key)}
+            if any(use.service_id not in protected for use in others):
+                holders |= protected
+    return holders
+
+
 def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
     """Return the spec with each rule set on its routes on that rule's host."""
     sources = {(rule.key, rule.source.host): rule.source for rule in rules}

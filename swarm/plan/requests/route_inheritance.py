@@ -11,9 +11,15 @@ from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import Route, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.ingress.protection import LostRule, add_rules, describe_lost_rules, find_lost_rules
+from swarm.plan.ingress.protection import (
+    LostRule,
+    add_rules,
+    describe_lost_rules,
+    find_lost_rules,
+    find_remaining_holders,
+)
 from swarm.plan.requests.routes import WARNINGS_MAX
 from swarm.plan.services.revise import revise_service
 
@@ -28,8 +34,10 @@ def pass_on_access_rules(
     clients notice no change. `declared` holds the specs of a release. A service whose declared spec routes the host
     without a rule does not inherit that rule.
     """
-    abandoned = [*_find_abandoned_rules(view, transaction)]
-    if not abandoned:
+    route_changes = [*_iter_route_changes(view, transaction)]
+    abandoned = [rule for change in route_changes for rule in find_lost_rules(view, *change) if rule.is_abandoned]
+    holders = {id for change in route_changes for id in find_remaining_holders(view, *change)}
+    if not abandoned and not holders:
         return transaction, []
     exempt = _list_declared_without_rules(declared)
     inherited: dict[ServiceId, list[LostRule]] = {}
@@ -49,6 +57,10 @@ def pass_on_access_rules(
         # The rollback target stays the same, so that `svc rollback` does not undo the inheritance.
         spec = add_rules(service.spec, rules)
         changes += revise_service(view, service, spec, now, author=author, note=note, keeps_previous=True)
+    # If two holders of a rule left concurrently, each would rely on the other. An unchanged update of the remaining
+    # holder makes the store refuse the later request, which is then decided again.
+    unchanged = holders - inherited.keys() - {service.id for service, _ in route_changes}
+    changes += map(Update, filter(None, map(view.service, sorted(unchanged))))
     return (*transaction, *changes), describe_lost_rules(ended)
 
 
@@ -73,7 +85,8 @@ def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
     return warnings[:WARNINGS_MAX]
 
 
-def _find_abandoned_rules(view: StoreView, transaction: Transaction) -> Iterator[LostRule]:
+def _iter_route_changes(view: StoreView, transaction: Transaction) -> Iterator[tuple[Service, tuple[Route, ...]]]:
+    """Yield each stored service that the transaction updates or removes, with its new routes."""
     for change in transaction:
         match change:
             case Update(object=Service() as service):
@@ -83,7 +96,7 @@ def _find_abandoned_rules(view: StoreView, transaction: Transaction) -> Iterator
             case _:
                 continue
         if stored is not None:
-            yield from (rule for rule in find_lost_rules(view, stored, routes) if rule.is_abandoned)
+            yield stored, routes
 
 
 def _list_declared_without_rules(specs: Iterable[ServiceSpec]) -> set[tuple[str, str, str]]:

@@ -166,3 +166,19 @@ def test_request_says_which_other_services_a_rule_covers(world: RouteWorld) -> N
     assert warn_about_shared_rules(world.store, make_spec("shop_admin")) == [
         "a.test stays protected, because service shop_web inherits `allow`"
     ]
+
+
+@pytest.mark.parametrize("removes_service", [True, False])
+def test_last_two_holders_of_a_rule_cannot_leave_concurrently(world: RouteWorld, removes_service: bool) -> None:
+    world.put("shop_one", f"a.test/one:80,{RULES}")
+    world.put("shop_two", f"a.test/two:80,{RULES}")
+    world.put("shop_web", "a.test:80")
+
+    def leave(name: str):
+        return world.admit(remove_service(world.store, name)[1]) if removes_service else world.decide(name)
+
+    first, second = leave("shop_one"), leave("shop_two")
+    assert world.is_accepted(first)
+    assert not world.is_accepted(second)
+    assert world.is_accepted(leave("shop_two"))
+    assert is_protected(world)
