@@ -137,7 +137,7 @@ def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
         kind = StepKind.MONITOR if is_served and not host.startswith("*.") else StepKind.WAIT
         # Check an expired certificate every hour, so that it is deleted once no route uses it.
         until = record.not_after if now < record.not_after else now + HOUR_S
-        return HostStep(kind, until if record.chain else inf)
+        return HostStep(kind, until if record.chain and not record.is_custom else inf)
     is_backing_off = now < record.next_attempt_at and not record.is_requested
     if record.order is not None:
         return HostStep(StepKind.WAIT, record.next_attempt_at) if is_backing_off else HostStep(StepKind.CONTINUE_ORDER)
@@ -163,15 +163,14 @@ def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) 
 
 def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
     """Return the updated record of a host that gets no automatic certificate. Clear its order and backoff, and drop its
-    certificate if that has expired and is unused.
+    certificate if that is automatic, expired and unused.
     """
     host, is_routed = record.host, is_routed_with_tls(view, record.host)
     record = clear_attempts(record)
     if not is_routed:
         record = set_problem(record, None)
-    # Never delete a certificate that is in use, even if it has expired. Otherwise a wrong clock could take the site
-    # down.
-    if record.chain and record.not_after <= now and not is_in_use(view, record):
+    # The clock may be wrong. So keep an expired certificate if a site uses it, or if the cluster cannot obtain it again.
+    if record.chain and not record.is_custom and record.not_after <= now and not is_in_use(view, record):
         kept = HostCertificate(host, changed_at=record.changed_at, version=record.version)
         record = evolve(kept, problem=record.problem, problem_kind=record.problem_kind)
     if is_routed and view.certificates.find_custom(host) is None:

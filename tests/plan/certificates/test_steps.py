@@ -208,7 +208,7 @@ def test_failed_validations_never_exceed_five_plus_the_refill(delays: list[float
     assert all(len(failures) - index <= 5 + (failures[-1] - at) / 720 for index, at in enumerate(failures))
 
 
-def test_expired_certificate_is_deleted_only_when_unused() -> None:
+def test_expired_certificate_is_deleted_only_if_automatic_and_unused() -> None:
     world = World()
     world.issue()
     assert world.set_custom("*.example.com") and not world.set_custom("*.example.com")
@@ -217,7 +217,8 @@ def test_expired_certificate_is_deleted_only_when_unused() -> None:
     world.settle(), world.settle("*.example.com")
     assert [record.host for record in world.store.certificates.all()] == ["*.example.com"]
     world.apply((Delete(Kind.SERVICE, HOST),))
-    assert world.settle("*.example.com") == HostStep(StepKind.WAIT, inf) and not world.store.certificates.all()
+    assert world.settle("*.example.com") == HostStep(StepKind.WAIT, inf)
+    assert [record.host for record in world.store.certificates.all()] == ["*.example.com"]
 
 
 @pytest.mark.parametrize("host", ["*.example.org", "nas.local"])
