@@ -24,7 +24,7 @@ class InternetRequest:
 
     method: str
     url: str
-    body: bytes = b""
+    body: bytes = field(default=b"", repr=False)
     content_type: str = ""
     address: str = ""
     """The IP address to connect to instead of resolving the URL's host. The server's certificate is then not verified."""
@@ -40,7 +40,7 @@ class InternetResponse:
 
     status: int
     headers: Mapping[str, str] = field(factory=dict)
-    body: bytes = b""
+    body: bytes = field(default=b"", repr=False)
 
 
 class Internet(Protocol):
