@@ -51,6 +51,8 @@ def make_strategy(type: Any) -> st.SearchStrategy[Any]:
     args = get_args(type)
     if args and args[-1] is Ellipsis:
         return st.lists(make_strategy(args[0]), max_size=2).map(tuple)
+    if get_origin(type) is tuple:
+        return st.tuples(*map(make_strategy, args))
     if get_origin(type) in (Union, UnionType):
         return st.one_of([st.none() if arg in (None, None.__class__) else make_strategy(arg) for arg in args])
     if get_origin(type) is dict:
