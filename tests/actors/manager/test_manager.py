@@ -17,6 +17,7 @@ from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.raft.messages import Leadership
 from swarm.model.ids import ClusterId, NodeId, RaftId
 from swarm.model.states import Role
+from swarm.plan.ingress.directory import IngressDirectory
 from swarm.plan.usage import UsageTracker
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.node_file import NodeFile
@@ -112,6 +113,7 @@ async def test_leader_startup_is_retried_after_a_timeout(
             aside=QuarantineRegistry(),
             meters=Meters(),
             usages=UsageTracker(),
+            ingress=IngressDirectory(),
         ),
     )
     async with open_scope("manager") as scope, trio.open_nursery() as nursery:
