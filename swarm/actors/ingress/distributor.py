@@ -137,7 +137,7 @@ class IngressDistributor(Actor):
 
     # --- sending ----------------------------------------------------------------------------------------------------
     def _push(self) -> None:
-        """Do a bounded amount of work, and continue in another turn if more remains."""
+        """Send pending route changes to the ingress nodes, in batches so that other messages are not delayed."""
         if self._is_push_scheduled:
             return
         if self._directory.refresh_batch(self._get_view(), _log_bad_host) or self._send_pages():

@@ -258,7 +258,7 @@ def _report_and_wait(
 
 
 def _print_route_changes(context: Context, old_routes: Sequence[Route], new_routes: Sequence[Route]) -> bool:
-    """Print the route changes of a plan, which may affect no task. Return True if there are any."""
+    """Print the route changes for `--plan`, even if no task would be replaced. Return True if any route changes."""
     changes = describe_route_changes(old_routes, new_routes)
     if not context.json:
         output.print_lines(changes)

@@ -69,7 +69,7 @@ def _parse_destination(text: str) -> IPv4Address | IPv6Address:
 
 
 def drop_private_addresses(addresses: Iterable[str], node_addresses: Collection[str]) -> list[str]:
-    """Return the addresses without the loopback and private ones, except for those of the nodes."""
+    """Return the addresses that are public or belong to a node. Other loopback and private addresses are dropped."""
     return [
         address
         for address in addresses

@@ -70,7 +70,7 @@ class MapEdit:
 
 @frozen(weakref_slot=False)
 class _RenderedSite:
-    """A site's entries, and the inputs from which they were rendered."""
+    """The HAProxy map entries of one host, cached together with the data from which they were rendered."""
 
     site: Site
     empty_ports: frozenset[int]
