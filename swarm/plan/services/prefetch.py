@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.model.changes import Advance
-from swarm.model.objects import Task
+from swarm.model.objects import Node, Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import NodeState
@@ -34,10 +34,19 @@ def is_node_able_to_prefetch(view: StoreView, task: Task, requirements: NodeRequ
         node is not None
         and node.status.state is not NodeState.DOWN
         and node.description.version >= PREFETCH_VERSION
-        and requirements.runtime in node.description.executors
+        and _has_runtime(view, task, node, requirements.runtime)
         and requirements.matcher.matches(node)
         and has_required_platform(requirements, node)
     )
+
+
+def _has_runtime(view: StoreView, task: Task, node: Node, runtime: str) -> bool:
+    """Return True if the runtime is available on the node that runs `task`."""
+    if runtime in node.description.executors:
+        return True
+    # A node with a full disk reports no executors so that it gets no new tasks, but it still runs the old ones.
+    spec = view.spec_of(task)
+    return spec is not None and spec.task.runtime_kind == runtime and runtime not in node.description.silent
 
 
 def request_prefetch(task: Task, spec: ServiceSpec, request_id: str) -> Advance:

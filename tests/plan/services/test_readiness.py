@@ -535,3 +535,14 @@ def test_service_loses_no_task_to_deploys_that_cannot_start(shape: str, events: 
             world.pass_time(10)
             assert len(world.running()) == count
     assert not any(task.has_reason(ReasonCode.RESTARTED) for task in world.tasks())
+
+
+def test_bad_image_stops_no_task_on_a_node_that_accepts_no_new_tasks() -> None:
+    world = start_world(mode=Replicated(1))
+    (old,) = world.running()
+    node = world.store.node(old.node_id)
+    world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))  # as with a full disk
+    world.refused.add("bad")
+    world.declare(make_web("bad", mode=Replicated(1)))
+    world.pass_time(60)
+    assert [task.id for task in world.running()] == [old.id]
