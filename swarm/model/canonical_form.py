@@ -125,7 +125,8 @@ def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
 def can_keep_tasks(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
     """Return True if tasks of `old_spec` need not be replaced for `new_spec`.
 
-    This is `has_equivalent_tasks`, except that the old tasks may serve hidden ports that no route needs anymore.
+    Unlike `has_equivalent_tasks`, this also returns True if the old tasks serve additional hidden ports (the routing
+    mesh ports of routes) that `new_spec` no longer needs.
     """
     if old_spec.routes == new_spec.routes:
         return has_equivalent_tasks(old_spec, new_spec)
@@ -370,7 +371,8 @@ def _canonicalize_port(port: Port) -> Port:
 def canonicalize_route(route: Route) -> Route:
     """Return the canonical form of a route, which omits the hidden port that the leader assigns.
 
-    The version of the `auth` secret remains, as for a mounted secret: the leader resolves it before it compares specs.
+    The version number of the `auth` secret is kept, as it is for a mounted secret, because the leader resolves that
+    number before it compares specs.
     """
     if not (route.hidden_port or route.auth or route.allow):
         return route

@@ -28,9 +28,11 @@ class CertificateProblem(StrEnum):
     CAA = "caa"
     RATE_LIMIT = "rate-limit"
     FRONT_PROXY = "front-proxy"
-    """A proxy in front of the cluster does not pass the challenge on."""
+    """A CDN or other proxy in front of the cluster does not forward the CA's HTTP-01 challenge requests."""
     REDIRECT_LOOP = "redirect-loop"
-    """A proxy in front of the cluster uses plain HTTP. This also affects hosts that have a certificate."""
+    """A proxy in front of the cluster connects over plain HTTP, so the redirect to HTTPS repeats forever. This also
+    affects hosts that have a certificate.
+    """
     NEEDS_CUSTOM = "needs-custom"
     """The host is a wildcard, or the CA refuses its name. An admin must run `swarm cert set`."""
     NO_PROXY = "no-proxy"
@@ -50,13 +52,13 @@ class AcmeOrder:
     url: str = ""
     """The order's URL, or empty until the CA has created the order."""
     buckets: tuple[str, ...] = ()
-    """The IDs of the rate limit buckets that get their token back if no certificate is issued."""
+    """The IDs of the `AcmeRateBucket`s from which this order took a token that is refunded if no certificate is issued."""
 
 
 @union_tag("HostCertificate")
 @frozen(weakref_slot=False)
 class HostCertificate:
-    """The TLS certificate of a host, or the attempts to obtain one. Its store key is the host."""
+    """The record of a host's TLS certificate and of the attempts to obtain or renew it. Its store key is the host."""
 
     host: str
     """A host name, or a wildcard such as `*.example.com` for a custom certificate."""
@@ -78,18 +80,22 @@ class HostCertificate:
     """The time at which the next order is placed after a failure, or `NEVER`."""
     problem_kind: CertificateProblem = CertificateProblem.NONE
     directory_url: str = ""
-    """The ACME directory of the CA that issued `chain`. Empty for a custom certificate."""
+    """The ACME directory URL of the CA that issued `chain`. Empty for a custom certificate."""
     renew_at: Instant = NEVER
     """The time at which renewal begins. `NEVER` for a custom certificate."""
     order: AcmeOrder | None = None
     failures: int = 0
     """The number of consecutive orders that have failed."""
     awaits_check: bool = False
-    """Whether the last check of the host's addresses failed. If a later one passes, the order is placed early."""
+    """Whether the last address check failed, in which the leader tests that the host's DNS records point at this
+    cluster. If a later check passes, the order is placed without waiting for `next_attempt_at`.
+    """
     is_requested: bool = False
-    """Whether an admin has asked for an order with `swarm cert renew`, which has not been placed yet."""
+    """Whether an admin has requested an order with `swarm cert renew` and the leader has not placed that order yet."""
     ca_digest: str = ""
-    """A digest of the CA's settings at the last attempt. When the settings change, the backoff no longer applies."""
+    """A digest of the cluster's ACME settings at the time of the last attempt. If the settings change, the leader
+    retries without waiting for `next_attempt_at`.
+    """
     changed_at: Instant = NEVER
     version: Version = Version(0)
 
@@ -123,11 +129,14 @@ class AcmeAccount:
 @union_tag("AcmeRateBucket")
 @frozen(weakref_slot=False)
 class AcmeRateBucket:
-    """The leader's copy of one of the CA's token buckets. A bucket that is not stored is full."""
+    """The cluster's local model of one of the token buckets with which the CA enforces its rate limits.
+
+    A bucket that is absent from the store is full.
+    """
 
     id: str
     full_at: Instant
-    """The time at which the bucket will have refilled. Each token that is taken moves this time forward."""
+    """The time at which the bucket will be full again. Taking a token makes this time later."""
     version: Version = Version(0)
 
 

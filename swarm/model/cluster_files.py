@@ -58,7 +58,7 @@ def make_reference_key(reference: FileReference) -> str:
 
 
 def make_auth_reference(route: Route) -> FileReference:
-    """Return a reference to the secret with the logins of a route that has `auth`."""
+    """Return a reference to the route's `auth` secret, which holds its logins. The route must have `auth` set."""
     return FileReference(FileKind.SECRET, route.auth, route.auth_number)
 
 
@@ -70,7 +70,11 @@ def list_used_files(spec: ServiceSpec) -> tuple[FileReference, ...]:
 
 
 def replace_file_versions(spec: ServiceSpec, choose: Callable[[FileReference], FileReference]) -> ServiceSpec:
-    """Return the spec with each reference of `list_used_files` at the version that `choose` returns for it."""
+    """Return the spec with each secret and config reference replaced by `choose(reference)`.
+
+    This covers the references of the tasks and the `auth` secrets of the routes. A route takes only the version number
+    from the result.
+    """
     routes = [
         evolve(route, auth_number=choose(make_auth_reference(route)).number) if route.auth else route
         for route in spec.routes

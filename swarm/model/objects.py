@@ -271,12 +271,16 @@ class Service:
     that wait for the job treat it as completed.
     """
     route_ranks: dict[str, int] = field(factory=dict, hash=False)
-    """The rank of each route that a release is moving here from another service, keyed by `make_route_key`.
+    """The rank of each route that a stack release is moving to this service from another one, keyed by
+    `make_route_key`.
 
-    Other routes have rank 0. The lowest rank is served, so the old service keeps the requests until it drops the route.
+    All other routes have rank 0. If two services have the same route, the proxies use the one with the lower rank, so
+    the old service receives the requests until it drops the route.
     """
     guest_hosts: tuple[str, ...] = ()
-    """The routed hosts that belonged to another stack when an admin shared them with this service."""
+    """The hosts that already belonged to another stack when an admin let this service route them. Routing such a host
+    does not make this service's stack its owner; see `plan/ingress/ownership.py`.
+    """
 
     @property
     def is_run_waived(self) -> bool:

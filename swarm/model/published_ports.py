@@ -22,7 +22,10 @@ def list_ingress_ports(spec: ServiceSpec) -> tuple[Port, ...]:
 
 
 def list_hidden_ports(spec: ServiceSpec) -> tuple[Port, ...]:
-    """Return the routing mesh ports through which the proxies reach the service's tasks, sorted by number."""
+    """Return the service's hidden ports, sorted by number.
+
+    A hidden port is a routing mesh port through which only the ingress proxies reach the tasks behind a route.
+    """
     if not spec.routes:
         return ()
     targets = {route.hidden_port: route.port for route in spec.routes if route.hidden_port}
@@ -30,7 +33,7 @@ def list_hidden_ports(spec: ServiceSpec) -> tuple[Port, ...]:
 
 
 def list_mesh_ports(spec: ServiceSpec) -> tuple[Port, ...]:
-    """Return all of the service's ports on the routing mesh: the published ones, followed by the hidden ones."""
+    """Return all of the service's ports on the routing mesh: its published ports, followed by `list_hidden_ports(spec)`."""
     return list_ingress_ports(spec) + list_hidden_ports(spec)
 
 

@@ -187,8 +187,8 @@ def _uses_newer_bind_option(mount: Mount) -> bool:
 
 
 def compute_spec_version(spec: ServiceSpec) -> int:
-    """Return the lowest protocol version that a node needs in order to support the service's task spec and ports,
-    including hidden ones.
+    """Return the lowest protocol version that a node needs in order to support the service's task spec, its published
+    ports and the routing mesh ports of its routes.
     """
     version = compute_task_version(spec.task)
     if any(route.port for route in spec.routes):

@@ -104,7 +104,11 @@ def _check_port(port: Port, number: int, context: AccessContext) -> Iterator[Req
 
 
 def _check_route_auth(route: Route, name: str, context: AccessContext) -> Iterator[Requirement]:
-    """Require ownership of a route's `auth` secret. An admin's grant of another stack's secret covers only one host."""
+    """Yield the requirement that the user owns the secret `name`, which the route uses for `auth`.
+
+    The requirement includes the route's host, so an admin who permits another stack's secret does so for that host
+    only.
+    """
     yield evolve(require_ownership("--route (x-routes)", "secret", name), detail=route.host)
 
 
@@ -280,7 +284,8 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
         "published": FieldRule(FieldRuleKind.LISTED_VALUES, _check_port),
         **allow_fields("target protocol mode name address is_mode_open is_assigned"),
     },
-    # The leader checks who owns a host for every author, and it overwrites the hidden port.
+    # `host` needs no rule here, because the leader checks host ownership separately (`plan/ingress/ownership.py`).
+    # `hidden_port` needs none because the leader overwrites it.
     Route: {
         "auth": FieldRule(FieldRuleKind.OWN_NAMES, _check_route_auth),
         **allow_fields("host port path protocol share auth_number allow redirect has_tls hidden_port"),

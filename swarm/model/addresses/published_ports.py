@@ -57,14 +57,22 @@ PUBLISHED_FIRST, PUBLISHED_LAST = 30_000, 32_767
 """The range for automatically assigned published ports. It is below Linux's ephemeral port range."""
 
 HIDDEN_FIRST, HIDDEN_LAST = 61_000, 65_095
-"""The range for the hidden ports of routes. It is above Linux's ephemeral port range."""
+"""The range for hidden ports: the routing mesh ports through which only the ingress proxies reach a service's tasks. It
+is above Linux's ephemeral port range.
+"""
 
 PROXY_DESTINATIONS = IPv4Network("127.128.0.0/10")
-"""The loopback addresses at which a proxy connects to hidden ports. It moves to the next address every 200 ms."""
-RELAY_TTL = 255
-"""The IP time to live with which a relay connects to the hidden ports of other nodes, and which those nodes require.
+"""The loopback addresses at which an ingress proxy connects to hidden ports.
 
-Forwarding lowers the TTL, so a container cannot send such a packet even though it is masqueraded as its node (RFC 5082).
+The proxy switches to the next address every 200 ms. HAProxy pools connections by destination, so this limits how long
+it reuses a connection to a task.
+"""
+RELAY_TTL = 255
+"""The IP time to live (TTL) that a relay sets on its connections to the hidden ports of other nodes.
+
+A relay is the userspace forwarder of a node that cannot join the routing mesh. The receiving node requires exactly this
+TTL. Forwarding a packet lowers its TTL, so a container cannot pose as a relay, even though its packets are masqueraded
+with its node's address (RFC 5082).
 """
 
 MESH_PLUGIN = ("Network", "mesh")

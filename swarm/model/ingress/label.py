@@ -3,8 +3,8 @@
 The label is never stored. It is converted to routes wherever a spec is written, and derived from the routes whenever a
 Docker client reads one, so the two cannot disagree.
 
-A version of swarm that predates routes may have stored a label of this name. Such a label remains an ordinary label
-until a user sets it, so that an unrelated update neither fails nor exposes the service.
+A version of swarm that predates routes may have stored an ordinary label with this name. Such a label is not converted
+to routes until a user changes its value, so that an unrelated update neither fails nor exposes the service.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ def format_routes_label(routes: Sequence[Route]) -> str:
 
 
 def add_routes_label(spec: ServiceSpec) -> Labels:
-    """Return the service's labels as Docker's clients see them."""
+    """Return the service's labels as Docker's clients see them, which includes `swarm.routes` if the service has routes."""
     return {**spec.labels, ROUTES_LABEL: format_routes_label(spec.routes)} if spec.routes else spec.labels
 
 
 def apply_routes_label(spec: ServiceSpec, labels: Labels) -> ServiceSpec:
     """Return the spec with these labels, and with the routes that their `swarm.routes` label describes.
 
-    This is the inverse of `add_routes_label`. Without the label, the service has no routes. A route whose text is
-    unchanged keeps the fields that the leader assigned. Raises `ValueError`.
+    This is the inverse of `add_routes_label`. If `labels` lacks that label, the result has no routes. A route whose
+    text is unchanged keeps the fields that the leader assigned. Raises `ValueError` if the label's value is invalid.
     """
     other_labels = {key: value for key, value in labels.items() if key != ROUTES_LABEL}
     if labels.get(ROUTES_LABEL) == add_routes_label(spec).get(ROUTES_LABEL):
@@ -65,9 +65,11 @@ def apply_routes_label(spec: ServiceSpec, labels: Labels) -> ServiceSpec:
 
 
 def qualify_auth_secrets(spec: ServiceSpec, has_secret: Callable[[str], bool]) -> ServiceSpec:
-    """Return the spec with the stack's prefix on each new `auth` name that refers to a secret of the service's stack.
+    """Return the spec with each route's `auth` name prefixed with the service's stack, as in `shop_logins`, if
+    `has_secret` finds a secret with the prefixed name.
 
-    `docker stack deploy` prefixes the names of a file's secrets, but it does not know that a label refers to them.
+    `docker stack deploy` prefixes the secrets of a Compose file with the stack's name, but it does not know that the
+    `swarm.routes` label refers to them. Routes whose secret is already pinned to a version are left unchanged.
     """
     stack = spec.labels.get(STACK_LABEL)
     if not stack or not spec.routes:

@@ -27,7 +27,7 @@ WILDCARD_PREFIX = "*."
 
 _DNS_LABEL_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _PATH_PATTERN = re.compile(r"(?:[A-Za-z0-9._~@+/-]|%[89A-F][0-9A-F])*")
-"""The characters of a path. An ASCII character may not be percent-encoded, because clients send it unencoded."""
+"""The characters allowed in a path. ASCII characters must not be percent-encoded, because clients send them unencoded."""
 _PERCENT_ESCAPE_PATTERN = re.compile(r"%[0-9a-fA-F]{2}")
 _NON_ASCII_PATTERN = re.compile(r"[^\x00-\x7f\ud800-\udfff]+")
 _RANGE_PATTERN = re.compile(r"[0-9a-fA-F.:]{2,45}(?:/[0-9]{1,3})?")

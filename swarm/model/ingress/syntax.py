@@ -28,7 +28,7 @@ _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 
 
 def parse_route(text: str) -> Route:
-    """Parse and validate a route. Raises `ValueError` with a message that quotes the text."""
+    """Parse and validate a route. If it is invalid, raise `ValueError` with a message that quotes the text."""
     try:
         return build_route(split_route(text))
     except ValueError as error:
@@ -36,7 +36,7 @@ def parse_route(text: str) -> Route:
 
 
 def split_route(text: str) -> list[tuple[str, str]]:
-    """Split the text of a route into (key, value) pairs, without checking the values. Raises `ValueError`."""
+    """Split the text of a route into (key, value) pairs, without checking the values. Raises `ValueError` on bad syntax."""
     pairs: list[tuple[str, str]] = []
     for position, field in enumerate(text.split(",")):
         key, equals, value = field.strip().partition("=")
@@ -70,7 +70,7 @@ def get_route_address(values: Mapping[str, str]) -> str:
 
 
 def build_route(pairs: Iterable[tuple[str, str]]) -> Route:
-    """Build a normalized, valid route from (key, value) pairs. Raises `ValueError`."""
+    """Build a normalized route from (key, value) pairs. Raises `ValueError` if they do not describe a valid route."""
     values: dict[str, str] = {}
     ranges: list[str] = []
     for key, value in pairs:
@@ -135,7 +135,7 @@ def format_route(route: Route) -> str:
 
 
 def list_route_options(route: Route) -> list[tuple[str, str]]:
-    """Return the (key, value) pairs that the short form cannot express, without those that have their default."""
+    """Return the route's non-default settings as (key, value) pairs, except for the host, path and port."""
     options = [
         ("redirect", route.redirect),
         ("protocol", "" if route.protocol is RouteProtocol.HTTP else route.protocol.value),

@@ -29,7 +29,7 @@ def find_ingress_settings_problems(settings: IngressSettings) -> Iterator[str]:
     if not is_https_url(settings.acme_url):
         yield f"--acme-url: {quote_input(settings.acme_url)} is not a URL that begins with https://"
     elif "@" in urlsplit(settings.acme_url).netloc:
-        # The URL appears in the problems of routes, which reach every user and every webhook.
+        # The URL appears in error messages about routes, which every user can read and every webhook receives.
         yield "--acme-url must not contain a user name or password; ACME authenticates with the account's key"
     if settings.acme_root and (problem := _find_acme_root_problem(settings.acme_root)):
         yield f"--acme-root: {problem}"

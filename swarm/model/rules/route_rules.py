@@ -19,10 +19,12 @@ from swarm.model.text.quote import quote_input
 def find_routes_problems(spec: ServiceSpec) -> Iterator[str]:
     """Yield a message for each problem with the service's routes."""
     if ROUTES_LABEL in spec.labels:
-        # Every current client converts the label to routes. Storing it would silently serve nothing.
+        # Every current client converts the label to routes. If the label were stored instead, its routes would be
+        # silently ignored.
         yield f"the label {ROUTES_LABEL} was sent by a client or node that does not support routes: upgrade it"
     for label in spec.labels if spec.routes else ():
-        # Traefik has a label for each setting. Ignoring `swarm.routes.auth` would leave the host unprotected.
+        # Users who know Traefik may expect a separate label for each setting. Silently ignoring a label such as
+        # `swarm.routes.auth` would leave the host unprotected.
         if label.startswith(f"{ROUTES_LABEL}."):
             yield f"the label {quote_input(label)} has no effect: put the setting in the route, as in HOST:PORT,auth=SECRET"
     if spec.routes and isinstance(spec.mode, ReplicatedJob | GlobalJob):

@@ -159,11 +159,11 @@ class NodeDescription:
     proxy_error: str = ""
     """The reason why the node serves no routes although it is an ingress node, such as `port 80 is in use`."""
     closed_ports: tuple[tuple[str, int], ...] = ()
-    """The task ID and port number for each running task that has accepted no connection at the port of a route."""
+    """A (task ID, port) pair for each running task that has not accepted a connection on the target port of a route."""
     refused_certificates: tuple[tuple[str, str], ...] = ()
-    """The first few hosts whose certificate or route the node's proxy has refused, each with the reason."""
+    """A (host, reason) pair for the first few hosts whose certificate or route the node's ingress proxy has rejected."""
     has_outdated_proxy: bool = False
-    """Whether the proxy's program was replaced on disk after the proxy had started."""
+    """Whether the HAProxy binary was replaced on disk, for example by a package upgrade, after the node's proxy started."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

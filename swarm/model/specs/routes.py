@@ -31,9 +31,13 @@ class Route:
     """A path prefix such as `/api`, without a trailing slash, or empty for all paths. It matches whole segments."""
     protocol: RouteProtocol = RouteProtocol.HTTP
     share: int = 0
-    """The percentage of another service's route that this service receives, or 0 if the route is not a canary."""
+    """The percentage of requests that this route receives as a canary, or 0 if it is not a canary. The remaining
+    requests go to the primary route: another service's route with the same host and path.
+    """
     auth: str = ""
-    """The name of a secret with `user:password` lines, which protects the whole host."""
+    """The name of a secret with `user:password` lines for HTTP Basic authentication, or empty. The login is required
+    for the whole host, not only for this route's path.
+    """
     auth_number: FileNumber = FileNumber(0)
     """The version of the `auth` secret. The leader replaces 0 with the latest version."""
     allow: tuple[str, ...] = ()

@@ -20,7 +20,7 @@ class CertificateTable:
         self._buckets: dict[str, AcmeRateBucket] = {}
 
     def get(self, host: str) -> HostCertificate | None:
-        """Return the record of exactly this host or wildcard, which may have no chain yet."""
+        """Return the record stored under exactly this host or wildcard, or None. A record may not have a certificate yet."""
         return self._certificates.get(host)
 
     def all(self) -> Collection[HostCertificate]:
@@ -44,7 +44,10 @@ class CertificateTable:
         return certificate if certificate is not None and certificate.chain else None
 
     def is_automatic(self, host: str) -> bool:
-        """Return True if the leader orders the certificate of this host, provided that it is routed with TLS."""
+        """Return True if the host is not a wildcard and no custom certificate covers it.
+
+        The leader orders certificates only for such hosts, and only while they are routed with TLS.
+        """
         return not host.startswith("*.") and self.find_custom(host) is None
 
     def get_account(self, directory_url: str) -> AcmeAccount | None:

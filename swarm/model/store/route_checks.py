@@ -43,7 +43,11 @@ def find_port_occupant(view: StoreView, number: int, ignored: ServiceId | None =
 
 
 def find_route_port_conflicts(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a message for each conflict that `spec` would add between published ports and the ports of routes."""
+    """Yield a message for each port conflict with routes that storing `spec` for the service `id` would introduce.
+
+    Routes need the proxies' HTTP and HTTPS ports, and their own hidden ports on the routing mesh. No service may
+    publish these ports or listen on them on a node, and two services cannot share a hidden port.
+    """
     if not (spec.routes or spec.ports):
         return
     service, proxy_ports = view.service(id), get_proxy_ports(get_ingress_settings(view))
@@ -68,7 +72,7 @@ def find_route_port_conflicts(view: StoreView, id: ServiceId, spec: ServiceSpec)
 
 
 def find_proxy_port_conflicts(view: StoreView, settings: IngressSettings) -> Iterator[str]:
-    """Yield a message for each port to which these settings would move the proxies, and which a service occupies."""
+    """Yield a message for each new HTTP or HTTPS port in `settings` that a service already occupies."""
     ports, old_ports = get_proxy_ports(settings), get_proxy_ports(get_ingress_settings(view))
     if ports == get_proxy_ports(IngressSettings()) and not view.routes.has_routes:
         return  # a cluster without routes may always return to the defaults, under which it may publish 80 and 443
@@ -83,11 +87,13 @@ def _describe_occupied_proxy_port(number: int, service_name: str) -> str:
 
 
 def find_unseen_revision(view: StoreView, revision: Revision) -> Revision | None:
-    """Return a revision of another service that a new revision's author has not seen and whose routes may conflict.
+    """Return another service's revision that was stored after the routes of `revision` were validated and that routes
+    an overlapping host, or None. The hosts to which `revision` redirects count too.
 
-    A new revision's `version` is the store version against which its routes were checked, or 0 if they are unchanged.
-    If such a revision exists, the store refuses the transaction and the leader validates the request again. The rules
-    about hosts therefore need not be part of the replicated state machine.
+    This is an optimistic concurrency check. The `version` of a new revision is the store version against which its
+    routes were validated, or 0 if they are unchanged. If this function finds a revision, the store refuses the
+    transaction and the leader validates the request again. The rules about hosts therefore need not be part of the
+    replicated state machine.
     """
     routes = revision.spec.routes if revision.version else ()
     hosts = {route.host for route in routes}

@@ -15,17 +15,17 @@ from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 
 @frozen(weakref_slot=False)
 class RouteUse:
-    """A route in the current spec of a service."""
+    """A route in a service's current spec, together with the ID and name of that service."""
 
     service_id: ServiceId
     service_name: str
     route: Route
     rank: int = 0
-    """The precedence among routes with the same key; the lowest one is served. See `Service.route_ranks`."""
+    """The precedence among routes with the same `make_route_key`. The lowest rank wins; see `Service.route_ranks`."""
 
 
 def make_route_key(route: Route) -> str:
-    """Return the key that two routes must not share: the host, the path, and whether the route is a canary."""
+    """Return the key by which duplicate routes are detected: the host, the path, and whether the route is a canary."""
     return f"{route.host}{route.path}{' canary' if route.share else ''}"
 
 
@@ -39,11 +39,11 @@ class RouteTable:
         self._services: dict[ServiceId, None] = {}
         self._by_host: ConsumerIndex[str] = {}
         self._by_wildcard: ConsumerIndex[str] = {}
-        """The revisions that route a wildcard or any host that it covers."""
+        """For each wildcard, the revisions that route that wildcard or any host that it covers."""
         self._by_port: ConsumerIndex[int] = {}
         self._released: dict[int, None] = {}
-        """The hidden ports that revisions no longer use, oldest first. Snapshots omit this list, so it may differ
-        between managers.
+        """The hidden ports that no stored revision uses anymore, in the order of their release. Store snapshots omit
+        this list, so it may differ between managers.
         """
 
     # --- current routes --------------------------------------------------------------------------------------------
@@ -53,15 +53,18 @@ class RouteTable:
         return bool(self._uses)
 
     def list_hosts(self) -> Collection[str]:
-        """Return a live view of the routed hosts, including wildcards. The order may differ between members."""
+        """Return a live view of the routed hosts, including wildcards. The order may differ between managers."""
         return self._uses.keys()
 
     def list_services(self) -> Collection[ServiceId]:
-        """Return a live view of the services whose current spec has routes. The order may differ between members."""
+        """Return a live view of the services whose current spec has routes. The order may differ between managers."""
         return self._services.keys()
 
     def list_uses(self, host: str) -> list[RouteUse]:
-        """Return the routes of exactly this host, sorted by path, then primaries before canaries, then by rank."""
+        """Return the routes of all services on exactly this host or wildcard.
+
+        They are sorted by path. Within a path, ordinary routes come before canaries, and lower ranks come first.
+        """
         uses = [use for of_service in self._uses.get(host, {}).values() for use in of_service]
         return sorted(uses, key=lambda use: (use.route.path, bool(use.route.share), use.rank, use.service_name))
 
@@ -79,7 +82,9 @@ class RouteTable:
 
     # --- stored revisions ------------------------------------------------------------------------------------------
     def find_overlapping_revisions(self, host: str) -> list[Revision]:
-        """Return the stored revisions that route this host, the wildcard that covers it, or a host that it covers."""
+        """Return the stored revisions that route `host` or the wildcard that covers it. If `host` is itself a wildcard,
+        include the revisions that route any host that it covers.
+        """
         if host.startswith("*."):
             found = self._by_wildcard.get(host, {})
         else:
@@ -95,7 +100,10 @@ class RouteTable:
         return self._by_port.keys()
 
     def list_released_ports(self) -> Collection[int]:
-        """Return a live view of the hidden ports that this member has seen released, oldest first."""
+        """Return a live view of the hidden ports that were once in use and are now free, in the order of their release.
+
+        The list is not part of store snapshots, so it has only the releases that this manager has applied itself.
+        """
         return self._released.keys()
 
     # --- mutation (called only by the store) -----------------------------------------------------------------------

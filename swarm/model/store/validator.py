@@ -302,7 +302,9 @@ class TransactionValidator:
             raise _make_refusal_error(RefusalCode.EXISTS, Kind.SERVICE, service.id, text)
 
     def _check_all_routes_seen(self, revision: Revision) -> None:
-        """Refuse a revision whose routes were checked before another service changed its routes on the same hosts."""
+        """Refuse a revision if another service has stored a revision with overlapping hosts since the routes were
+        validated.
+        """
         if unseen := find_unseen_revision(self._tables, revision):
             raise TransactionRefusedError(
                 make_stale_refusal(Kind.REVISION, unseen.id, revision.version, unseen.version)

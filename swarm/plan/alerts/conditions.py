@@ -48,8 +48,8 @@ SERVICE_STARTUP_GRACE_S = 600.0
 """The grace period while a task's first attempt is in progress. An image pull or a start period may take minutes."""
 DISK_GRACE_S = 60.0
 INGRESS_GRACE_S = 60.0
-"""Seconds for which an ingress node must serve no routes before the alert fires. Restarting its proxy or upgrading its
-daemon takes less time.
+"""Seconds for which an ingress node may fail to serve routes before the alert fires. Restarting its proxy or upgrading
+its daemon takes less time.
 """
 EXPIRY_GRACE_S = 120.0
 """Seconds for which a certificate must be close to expiry before the alert fires. After an outage of the whole cluster,
@@ -295,7 +295,10 @@ def evaluate_copies(view: StoreView, id: str, now: Instant) -> Evaluation:
 
 
 def evaluate_ingress_node(view: StoreView, id: str, now: Instant) -> Evaluation:
-    """Report a node that should serve routes and does not. An unreachable node has an alert of its own."""
+    """Return a `Problem` if the node should serve routes and does not, and `Healthy` otherwise.
+
+    Return None for an unreachable ingress node, which the `node-down` alert covers.
+    """
     node = view.node(NodeId(id))
     if node is None:
         return Healthy("the node was removed")
@@ -310,8 +313,11 @@ def evaluate_ingress_node(view: StoreView, id: str, now: Instant) -> Evaluation:
 
 
 def evaluate_renewal(view: StoreView, id: str, now: Instant) -> Evaluation:
-    """Report a certificate whose renewal has been failing for a while. A host that never had a certificate is not
-    reported, because services are often deployed long before their DNS records move.
+    """Return a `Problem` if renewal of the certificate of host `id` has been failing long enough for an alert, and
+    `Healthy` otherwise.
+
+    A host that never had a certificate is not reported, because services are often deployed long before their DNS
+    records point at the cluster.
     """
     certificate = view.certificates.get(id)
     if certificate is None or not is_certificate_in_use(view, certificate):
@@ -324,7 +330,9 @@ def evaluate_renewal(view: StoreView, id: str, now: Instant) -> Evaluation:
 
 
 def evaluate_expiry(view: StoreView, id: str, now: Instant) -> Evaluation:
-    """Report an automatic or custom certificate that is in use and is about to expire."""
+    """Return a `Problem` if the automatic or custom certificate of host `id` is in use and has expired or is about to.
+    Otherwise return `Healthy`.
+    """
     certificate = view.certificates.get(id)
     if certificate is None or not is_certificate_in_use(view, certificate):
         return Healthy("the certificate is no longer in use")

@@ -227,7 +227,11 @@ def _list_certificate_keys(host: str) -> tuple[str, ...]:
 
 
 def _list_dependent_ingress_keys(event: Event) -> tuple[str, ...]:
-    """Return the keys of the other objects whose conditions depend on the changed routes, settings or certificate."""
+    """Return the keys of the ingress and certificate conditions that the event affects indirectly.
+
+    A change to a service's routes, to the ingress settings or to a custom certificate can change the conditions of
+    nodes and of other certificates.
+    """
     before, after = event.before, event.after
     match event.object:
         case Service():

@@ -1,7 +1,10 @@
-"""Evaluates the check before an order, in which the leader fetches a made-up challenge from each address of a host. Pure.
+"""Evaluates the address check, which tests whether a host points at this cluster before its certificate is ordered.
+Pure.
 
-A deployer chooses the host name, and therefore the addresses that are contacted. To avoid leaking a server's response,
-the result includes only its status code.
+In the check, the leader requests a made-up HTTP-01 challenge from each IP address of the host, as the CA would.
+
+A user who may deploy services chooses the host name, and therefore the addresses that the leader contacts. To avoid
+leaking another server's response to that user, the result includes only the status code.
 """
 
 from __future__ import annotations
@@ -85,7 +88,9 @@ def select_addresses(addresses: Iterable[str]) -> list[str]:
 def evaluate_probes(
     host: str, results: Sequence[ProbeResult], node_addresses: Collection[str], http_port: int
 ) -> Problem | None:
-    """Return the reason why the CA could not validate the host, or None if every address that was tested answered."""
+    """Return the problem that would keep the CA from validating the host, or None if every tested address returned the
+    correct answer to the challenge.
+    """
     checking = f"checking every {CHECK_INTERVAL_S:g} s"
     if not results:
         return Problem(CertificateProblem.NO_DNS, f"{host} has no address yet: point it at this cluster; {checking}")
@@ -104,8 +109,8 @@ def evaluate_probes(
         return problems.describe_stale_record(host, first.address)
     if is_silent:
         return problems.describe_closed_port(first.address, http_port)
-    # None of the addresses points at this cluster. That is the normal state of a site that is deployed before it moves
-    # here.
+    # None of the addresses points at this cluster. That is normal for a service that is deployed before its DNS records
+    # are changed.
     answer = f" (it answers with status {first.status})" if first.status else ""
     text = f"{host} leads to {first.address}, which is not this cluster{answer}: point it at this cluster; {checking}"
     return Problem(CertificateProblem.NO_DNS, text)

@@ -1,4 +1,8 @@
-"""Builds the transactions that record the progress of an order: its check, start, failure and completion. Pure."""
+"""Builds the transactions that record the progress of an ACME certificate order. Pure.
+
+An order is preceded by an address check, which tests whether the host points at this cluster (`address_check.py`). This
+module records the result of that check, and the start, failure and completion of the order.
+"""
 
 from __future__ import annotations
 
@@ -40,11 +44,12 @@ _PROBLEMS_HIDDEN_FROM_CHECK = (CertificateProblem.CAA, CertificateProblem.NEEDS_
 
 
 def should_order(record: HostCertificate, problem: Problem | None, now: Instant) -> bool:
-    """Return True if an order should be placed after an address check whose result is `problem`.
+    """Return True if a certificate should be ordered now. `problem` is the result of the address check, or None if it
+    passed.
 
-    The check gives a false negative if the leader cannot reach the cluster's public address (no hairpin NAT). An order
-    is therefore placed even after a failed check: at once if the port looks closed or the host already has a
-    certificate, and otherwise when the backoff ends.
+    The check can fail although the CA would succeed, if the leader cannot reach the cluster's own public address (no
+    hairpin NAT). An order is therefore placed even after a failed check: at once if port 80 looks closed or the host
+    already has a certificate, and otherwise when the backoff ends.
     """
     if problem is None or record.is_requested:
         return True
@@ -60,14 +65,20 @@ def _mark_failing(view: StoreView, record: HostCertificate, now: Instant) -> Hos
 
 
 def _rank_problem(kind: CertificateProblem) -> int:
-    """Return a rank that is higher the closer the host is to getting a certificate. A rise in rank is stored without
-    waiting for `PROBLEM_REWRITE_DELAY_S`, which is safe because there are only a few ranks.
+    """Return a number that is higher the closer a host with this kind of problem is to getting a certificate.
+
+    A problem with a higher rank than the stored one is written without waiting for `PROBLEM_REWRITE_DELAY_S`. That
+    cannot cause many writes, because there are only a few ranks.
     """
     return _EARLY_PROBLEMS.index(kind) if kind in _EARLY_PROBLEMS else len(_EARLY_PROBLEMS)
 
 
 def record_failed_check(view: StoreView, host: str, problem: Problem, now: Instant) -> Transaction:
-    """Return the change that stores the result of a failed check. A result that is already stored changes nothing."""
+    """Return the transaction that stores the problem that a failed address check has found.
+
+    After repeated failures, the transaction is empty if the problem is already stored, if the record holds a more
+    reliable error from the CA, or if `PROBLEM_REWRITE_DELAY_S` postpones the write.
+    """
     record = get_record(view, host)
     if not record.awaits_check:
         record = evolve(_mark_failing(view, record, now), awaits_check=True, next_attempt_at=Instant(now + HOUR_S))
@@ -95,7 +106,8 @@ def start_order(
     """Return the changes that store a new order and take its rate limit tokens, or that postpone the order if a limit
     has been reached.
 
-    `problem` is the result of the check.
+    `key` is the private key of the future certificate. `problem` is the result of the address check, or None if it
+    passed.
     """
     record, settings = get_record(view, host), get_settings(view)
     url = settings.acme_url
@@ -136,10 +148,11 @@ def record_order_url(view: StoreView, host: str, url: str, now: Instant) -> Tran
 
 
 def discard_unplaced_order(view: StoreView, host: str, now: Instant) -> Transaction:
-    """Return the changes that drop an order whose URL an earlier leader did not store.
+    """Return the changes that drop an order that an earlier leader started without storing the URL from the CA's
+    response.
 
-    The CA may have created the order, so the account's order token is not refunded. The CA cannot have validated the
-    order, so the certificate tokens are refunded.
+    The CA may have created the order, so the token for the rate limit on new orders is not refunded. The CA cannot have
+    validated the order, so the tokens for the limits on issued certificates are refunded.
     """
     record = get_record(view, host)
     assert record.order is not None, "the caller has checked that the order is still open"
@@ -175,7 +188,8 @@ def record_failure(
         delay_s = compute_backoff_delay_s(REFUSAL_RETRY_DELAY_S, limit_s, failures)
     else:
         delay_s = compute_backoff_delay_s(OUTAGE_RETRY_DELAY_S, HOUR_S, failures)
-    # A refused request costs nothing, whereas a delay that outlasts the certificate takes the site down.
+    # Cap the CA's Retry-After delay. Retrying too early costs only a refused request, whereas waiting until the
+    # certificate has expired takes the host down.
     retry_after_s_max = max(HOUR_S, (record.not_after - now) / 2) if now < record.not_after else WEEK_S
     delay_s = max(delay_s, min(error.retry_after_s, retry_after_s_max, WEEK_S))
     record = evolve(
@@ -191,7 +205,8 @@ def record_failure(
 def _compute_delay_limit_s(record: HostCertificate, now: Instant) -> float:
     """Return the longest delay between two orders: an hour on the first day of failures, and then a day.
 
-    A certificate that is about to expire gets about ten more attempts.
+    The delay is shortened to a tenth of the current certificate's remaining lifetime, but to no less than an hour, so
+    that a certificate that is about to expire gets several more attempts.
     """
     if now < record.failing_since + DAY_S:
         return HOUR_S
@@ -199,7 +214,7 @@ def _compute_delay_limit_s(record: HostCertificate, now: Instant) -> float:
 
 
 def set_certificate(record: HostCertificate, certificate: ValidCertificate) -> HostCertificate:
-    """Return the record with a new certificate, and without the attempts to obtain one."""
+    """Return the record with the new certificate, and with its open order, backoff and failure state cleared."""
     return evolve(
         clear_attempts(record),
         chain=certificate.chain,
@@ -211,7 +226,7 @@ def set_certificate(record: HostCertificate, certificate: ValidCertificate) -> H
 
 
 def record_issuance(view: StoreView, host: str, certificate: ValidCertificate, now: Instant) -> Transaction:
-    """Return the change that completes the host's order."""
+    """Return the transaction that stores a newly issued certificate, closes the host's order and schedules the renewal."""
     record = get_record(view, host)
     assert record.order is not None, "the caller has checked that the order is still open"
     renew_at = compute_default_renewal(certificate.not_before, certificate.not_after, now)
@@ -220,7 +235,11 @@ def record_issuance(view: StoreView, host: str, certificate: ValidCertificate, n
 
 
 def record_redirect_check(view: StoreView, host: str, has_loop: bool, now: Instant) -> Transaction:
-    """Return the change that stores or clears a redirect loop. A problem with the host's certificate takes precedence."""
+    """Return the transaction that records whether requests for the host run into a redirect loop.
+
+    The transaction is empty if nothing changes, or if the record holds a problem with obtaining the certificate, which
+    takes precedence.
+    """
     record = get_record(view, host)
     if record.awaits_check or record.problem_kind not in (CertificateProblem.NONE, CertificateProblem.REDIRECT_LOOP):
         return ()

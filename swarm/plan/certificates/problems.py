@@ -69,7 +69,11 @@ def describe_redirect_loop(host: str) -> Problem:
 
 
 def explain_acme_error(error: AcmeError, host: str, caa_identity: str, http_port: int) -> Problem:
-    """Return the problem that an error stands for. The CA's message is kept unless the remedy is certain."""
+    """Convert an error from the CA into a `Problem` for users. The text includes the CA's message unless the remedy is
+    certain.
+
+    `caa_identity` is the domain by which CAA records name this CA, or empty if it is unknown.
+    """
     address = _find_validated_address(error.text)
     match error.type:
         case "caa" if caa_identity and "SERVFAIL" not in error.text:

@@ -1,9 +1,9 @@
 """Keeps orders within the CA's rate limits. Pure.
 
 Let's Encrypt enforces its limits with token buckets (https://letsencrypt.org/docs/rate-limits/), and the store holds a
-copy of each bucket that is not full. A token is taken in the transaction that starts the order, so no election can lose
-it. Other CAs have different limits or none, and are expected to signal them with Retry-After. Only the limit on failed
-validations is applied to every CA.
+copy of each bucket that is not full. A token is taken in the transaction that starts the order, so the count stays
+correct when the leader changes. Other CAs have different limits or none, and are expected to signal them with
+Retry-After. Only the limit on failed validations is applied to every CA.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ MARGIN_S = 300.0
 request, whereas the CA takes its token when the request arrives.
 """
 RENEWAL_EXEMPTION_S = 120 * DAY_S
-"""Seconds after an issuance during which Let's Encrypt counts another order as a renewal, even after the expiry."""
+"""Seconds after a certificate's issuance during which Let's Encrypt treats another order for the host as a renewal,
+even if the certificate has expired. Renewals are exempt from the limits per domain and per account.
+"""
 _SECOND_LEVEL_LABELS = ("ac", "co", "com", "edu", "go", "gov", "ltd", "me", "ne", "net", "or", "org", "plc", "sch")
 
 
@@ -39,11 +41,11 @@ class RateLimit:
     is_refundable: bool = False
     """Whether the limit counts certificates rather than orders, so that a failed order gets its token back."""
     reserve: int = 0
-    """The number of tokens that this order must leave for other hosts."""
+    """The number of tokens that must remain in the bucket, for other hosts, after an order has taken its token."""
 
     @property
     def interval_s(self) -> float:
-        """Seconds in which one token is refilled."""
+        """The number of seconds that the bucket needs to regain one token."""
         return self.period_s / self.count
 
 
@@ -64,9 +66,11 @@ def get_failure_limit(directory_url: str, host: str) -> RateLimit:
 
 
 def list_order_limits(directory_url: str, host: str, *, is_renewal: bool, is_doubtful: bool = False) -> list[RateLimit]:
-    """Return the limits from which a new order takes a token.
+    """Return the rate limits that a new order for the host counts against. The list is empty unless the CA is Let's
+    Encrypt.
 
-    After a failed check or order (`is_doubtful`), a host leaves half of the account's tokens to the other hosts.
+    `is_doubtful` means that the order is likely to fail, because the host's address check or its previous order has
+    failed. Such an order must leave half of the account's limit on new orders to other hosts.
     """
     if directory_url != LETS_ENCRYPT_URL:
         return []
@@ -124,16 +128,21 @@ def list_obsolete_buckets(view: StoreView, now: Instant) -> list[Delete]:
 
 
 class TokenQueues:
-    """Spreads the hosts that wait for the same bucket over its future tokens, so that a new token wakes only one host.
+    """A schedule of retries for the hosts that are waiting for a rate limit.
 
-    The queues are hints that live in the leader's memory. A host checks the bucket again when its turn has come.
+    Hosts that wait for the same bucket get retry times one refill interval apart, so that each new token wakes only one
+    host. The schedule is only a hint and is kept in the leader's memory. The bucket is checked again at each retry.
     """
 
     def __init__(self) -> None:
         self._ends: dict[str, float] = {}
 
     def assign_turn(self, limit: RateLimit, wait_s: float, now: Instant) -> Instant:
-        """Return the time at which a host should try again, given that the next token is `wait_s` away."""
+        """Add a host to the limit's queue, and return the time at which it should retry.
+
+        `wait_s` is the number of seconds until the bucket has its next token. A host whose turn would be more than a
+        day away is not queued, and retries after a day or after `wait_s`, whichever is later.
+        """
         self._ends = {id: end for id, end in self._ends.items() if end > now}
         turn = max(now + wait_s, self._ends.get(limit.bucket_id, 0.0) + limit.interval_s)
         if turn > now + DAY_S:  # the hosts ahead may be removed meanwhile

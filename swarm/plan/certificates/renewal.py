@@ -1,4 +1,7 @@
-"""Chooses the time at which a certificate is renewed. Pure. Every rule is relative to the lifetime, which varies."""
+"""Chooses the time at which a certificate is renewed. Pure.
+
+Certificate lifetimes vary widely, so the rules use fractions of the lifetime instead of fixed durations.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,11 @@ def compute_default_renewal(not_before: float, not_after: float, now: Instant) -
 
 
 def choose_renewal(certificate: HostCertificate, window: RenewalWindow, fraction: float) -> Instant:
-    """Return a renewal time within the window. `fraction` is a random number between 0 and 1.
+    """Return a renewal time within the CA's suggested window. `fraction` is a random number between 0 and 1.
 
-    The stored time is kept if it fits, so asking again causes no write. A tenth of the lifetime is always left for retries.
+    If the certificate's `renew_at` is already within the window, it is returned, so that polling the CA again causes no
+    write to the store. The window is moved earlier if necessary, to leave a tenth of the certificate's lifetime for
+    retries.
     """
     latest = certificate.not_after - (certificate.not_after - certificate.not_before) / 10
     start, end = min(window.start, latest), min(window.end, latest)

@@ -28,7 +28,10 @@ def _check_host(host: str) -> None:
 
 
 def set_custom_certificate(view: StoreView, host: str, chain: bytes, key: bytes, now: Instant) -> Transaction:
-    """Return the changes that store a custom certificate, or nothing if it is stored already. Raises `SwarmError`."""
+    """Return the changes that store a custom certificate, or an empty transaction if it is already stored.
+
+    Raises `SwarmError` if the host, chain or key is invalid, or if the cluster has too many custom certificates.
+    """
     _check_host(host)
     try:
         certificate = validate_server_certificate(host, chain, key, now)
@@ -43,12 +46,16 @@ def set_custom_certificate(view: StoreView, host: str, chain: bytes, key: bytes,
 
 
 def remove_certificates(view: StoreView, hosts: Iterable[str]) -> tuple[list[HostCertificate], Transaction]:
-    """Return the named certificates and their deletions. Raises `SwarmError` unless all of them can be removed."""
+    """Return the certificates of these hosts, and the transaction that deletes them.
+
+    Raises `SwarmError` if one of the hosts has no certificate of its own, or has an automatic certificate that a route
+    needs.
+    """
     removed: list[HostCertificate] = []
     changes: list[Change] = []
     for host in dict.fromkeys(hosts):
         record = view.certificates.get(host)
-        # Removing an automatic certificate would leave the site without one, and would reset the backoff.
+        # Removing an automatic certificate would leave a routed host without one, and would reset the backoff.
         if steps.needs_automatic_certificate(view, host):
             text = f"the certificate of {host} is automatic, and a route uses it"
             hint = f"remove the route first, or replace the certificate with `swarm cert renew {host}`"
@@ -65,7 +72,11 @@ def remove_certificates(view: StoreView, hosts: Iterable[str]) -> tuple[list[Hos
 
 
 def request_renewal(view: StoreView, host: str, now: Instant) -> Transaction:
-    """Return the change that makes the leader order a certificate now, within the rate limits. Raises `SwarmError`."""
+    """Return the transaction that makes the leader order the host's certificate as soon as the rate limits allow.
+
+    Raises `SwarmError` if the host is invalid, has a custom certificate, is not routed with TLS, or cannot get a
+    certificate from the CA.
+    """
     _check_host(host)
     if (custom := view.certificates.find_custom(host)) is not None:
         hint = f"replace it with `swarm cert set`, or run `swarm cert rm '{custom.host}'` to get automatic ones"

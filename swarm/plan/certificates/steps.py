@@ -1,4 +1,7 @@
-"""Decides the next step for one host from the store alone, so that a new leader continues where the last one stopped. Pure.
+"""Decides the next step in obtaining, renewing or deleting a host's certificate. Pure.
+
+The decision depends only on the store and the time, so a new leader continues where the previous one stopped. A host's
+*record* is its stored `HostCertificate`.
 
 | the host | step |
 |---|---|
@@ -27,7 +30,9 @@ from swarm.plan.certificates.problems import Problem
 from swarm.plan.certificates.rate_limits import HOUR_S, get_failure_limit, take_tokens
 
 CLOCK_TOLERANCE_S = 600.0
-"""Seconds by which a record may be dated in the future before its backoff is attributed to a wrong clock."""
+"""Seconds by which a record's `changed_at` may lie in the future. Beyond that, the record is assumed to have been
+written by a leader with a wrong clock, and its backoff is canceled.
+"""
 UNROUTED_CERTIFICATES_MAX = 5000
 """The maximum number of automatic certificates that are kept for hosts without a route. Each takes about 4 KB on every
 manager.
@@ -45,7 +50,7 @@ class StepKind(Enum):
 
 @frozen
 class HostStep:
-    """The next thing to do for a host."""
+    """The next action that the leader takes for a host's certificate."""
 
     kind: StepKind
     until: float = inf
@@ -59,7 +64,7 @@ def get_settings(view: StoreView) -> IngressSettings:
 
 
 def compute_ca_digest(settings: IngressSettings) -> str:
-    """Return a digest of the settings whose change may fix a failed order."""
+    """Return a digest of the ACME URL, the ACME root certificates and the HTTP port. Changing one may fix a failed order."""
     return hashlib.sha256(f"{settings.acme_url} {settings.http_port} {settings.acme_root}".encode()).hexdigest()[:16]
 
 
@@ -86,12 +91,15 @@ def needs_automatic_certificate(view: StoreView, host: str) -> bool:
 
 
 def get_record(view: StoreView, host: str) -> HostCertificate:
-    """Return the host's record, or an empty one that is not stored yet."""
+    """Return the host's stored `HostCertificate`, or a new, empty one if the store has none."""
     return view.certificates.get(host) or HostCertificate(host)
 
 
 def save_record(view: StoreView, record: HostCertificate, now: Instant) -> Transaction:
-    """Return the change that stores the record, or nothing if it is unchanged. An empty record is deleted."""
+    """Return the transaction that stores the record. The transaction is empty if the record is unchanged.
+
+    A record that has no certificate, problem, order, renewal request or failures is deleted instead.
+    """
     stored = view.certificates.get(record.host)
     if not (record.chain or record.problem or record.order or record.is_requested or record.failures):
         return () if stored is None else (Delete(Kind.CERTIFICATE, stored.host, stored.version),)
@@ -108,7 +116,10 @@ def set_problem(record: HostCertificate, problem: Problem | None) -> HostCertifi
 
 
 def clear_attempts(record: HostCertificate) -> HostCertificate:
-    """Return the record without its order, backoff and problem. A redirect loop has nothing to do with orders, and stays."""
+    """Return the record with its open order, renewal request, backoff and problem cleared.
+
+    A redirect loop is unrelated to orders, so that problem is kept, unless it came from a failed address check.
+    """
     if record.problem_kind is not CertificateProblem.REDIRECT_LOOP or record.awaits_check:
         record = set_problem(record, None)
     return evolve(
@@ -118,15 +129,18 @@ def clear_attempts(record: HostCertificate) -> HostCertificate:
 
 
 def abandon_order(view: StoreView, record: HostCertificate, now: Instant) -> Transaction:
-    """Return the changes that count a dropped order against the limit on failed validations. An order that was placed
-    counts even if its outcome is unknown, because it may have failed validation.
+    """Return the changes that count the record's open order against the CA's rate limit on failed validations.
+
+    Call this when dropping the order; the changes do not modify the record itself. An order that the CA has created
+    counts even if its outcome is unknown, because it may have failed validation. Without such an order, the result is
+    empty.
     """
     order = record.order
     return take_tokens(view, [get_failure_limit(order.directory_url, record.host)], now) if order and order.url else ()
 
 
 def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
-    """Return the next step for a host, which may be routed, have a record, or both."""
+    """Return the next step for the host's certificate. The host need not have a route or a stored record."""
     record, is_automatic = get_record(view, host), needs_automatic_certificate(view, host)
     wanted = _reconcile_attempts(view, record, now) if is_automatic else _reconcile_unordered(view, record, now)
     if wanted != record:
@@ -150,7 +164,11 @@ def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
 
 
 def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
-    """Return the record of a host with automatic certificates, without a backoff that no longer applies."""
+    """Return the record of a host that gets automatic certificates, with any obsolete backoff canceled.
+
+    A backoff is obsolete if the ACME settings have changed, if the host was not eligible for a certificate before, or
+    if the record was written by a leader whose clock was ahead.
+    """
     settings = get_settings(view)
     has_other_ca = record.ca_digest not in ("", compute_ca_digest(settings))
     was_unorderable = record.problem_kind is CertificateProblem.NEEDS_CUSTOM and not record.ca_digest
@@ -162,14 +180,17 @@ def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) 
 
 
 def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
-    """Return the updated record of a host that gets no automatic certificate. Clear its order and backoff, and drop its
-    certificate if that is automatic, expired and unused.
+    """Return the updated record of a host that gets no automatic certificate.
+
+    Its order and backoff are cleared, and its certificate is dropped if it is automatic, expired and unused. A host
+    that is routed with TLS and has no custom certificate gets the problem `NEEDS_CUSTOM`.
     """
     host, is_routed = record.host, is_routed_with_tls(view, record.host)
     record = clear_attempts(record)
     if not is_routed:
         record = set_problem(record, None)
-    # The clock may be wrong. So keep an expired certificate if a site uses it, or if the cluster cannot obtain it again.
+    # The certificate may only appear expired because the clock is wrong. So keep it if a routed host uses it, or if it
+    # is a custom certificate, which the cluster cannot obtain again.
     if record.chain and not record.is_custom and record.not_after <= now and not is_in_use(view, record):
         kept = HostCertificate(host, changed_at=record.changed_at, version=record.version)
         record = evolve(kept, problem=record.problem, problem_kind=record.problem_kind)
@@ -180,14 +201,16 @@ def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant)
 
 
 def needs_cleanup(view: StoreView) -> bool:
-    """Return True if the store has rate limit buckets, which eventually become obsolete, or may have surplus
-    certificates.
+    """Return True if the store may have objects to clean up: rate limit buckets, which eventually become obsolete, or
+    more certificates than `UNROUTED_CERTIFICATES_MAX`.
     """
     return bool(view.certificates.list_buckets()) or len(view.certificates.all()) > UNROUTED_CERTIFICATES_MAX
 
 
 def list_surplus_certificates(view: StoreView) -> list[Delete]:
-    """Return the deletions that keep the automatic certificates without a route within their limit, oldest first."""
+    """Return the deletions that reduce the automatic certificates of hosts without a TLS route to
+    `UNROUTED_CERTIFICATES_MAX`. The certificates that expire first are deleted.
+    """
     automatic = (each for each in view.certificates.all() if each.chain and not each.is_custom)
     unrouted = [each for each in automatic if not is_routed_with_tls(view, each.host)]
     unrouted.sort(key=lambda each: each.not_after)

@@ -1,4 +1,4 @@
-"""Converts the problems of routes to findings, and adds a command that helps with each. Pure."""
+"""Converts the problems of routes to `swarm doctor` findings, each with a command to diagnose or fix it. Pure."""
 
 from __future__ import annotations
 

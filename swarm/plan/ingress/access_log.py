@@ -28,12 +28,12 @@ class LogChunk:
     end_offset: int = 0
     """The position in the file after the last line."""
     is_incomplete: bool = False
-    """Whether earlier lines that were asked for are left out."""
+    """Whether some of the requested lines, older than those in `data`, were omitted."""
 
 
 @frozen
 class AccessLogLine:
-    """A line of a proxy's log. Parts of it were chosen by clients on the internet."""
+    """A line of a proxy's access log. The text is untrusted, because parts of it come from clients on the internet."""
 
     node: str
     """The name of the node whose proxy wrote the line."""

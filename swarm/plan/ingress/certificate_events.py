@@ -20,7 +20,7 @@ class CertificateAction(StrEnum):
     """An admin has set a custom certificate."""
     REMOVE = "remove"
     FAIL = "fail"
-    """The host cannot get its first or its next certificate. Retries are not reported."""
+    """An attempt to obtain or renew the host's certificate has failed. Failed retries are not reported."""
 
 
 def describe_certificate_change(

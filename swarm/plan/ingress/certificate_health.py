@@ -111,7 +111,11 @@ def describe_expiry(certificate: HostCertificate, now: Instant) -> str:
 
 
 def _describe_cause(record: HostCertificate, now: Instant) -> str:
-    """Return the record's problem, and the time of the next order unless a passing check would start it earlier."""
+    """Return the text of the record's problem, followed by the time of the next attempt.
+
+    The time is omitted if it has passed, or if the leader will order earlier as soon as the host's address check
+    passes.
+    """
     if record.awaits_check or record.next_attempt_at <= now:
         return record.problem
     moment, is_today = (

@@ -1,4 +1,6 @@
-"""Adds route ranks, guest hosts and a concurrency check to a transaction that changes a service's routes. Pure."""
+"""Completes a transaction that changes a service's routes with the data that route precedence, host ownership and the
+detection of concurrent changes need. Pure.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +18,11 @@ from swarm.plan.ingress.ownership import HostOwnership, get_owning_stack
 def record_route_claims(
     view: StoreView, transaction: Transaction, owns_name: Callable[[str], bool] | None = None
 ) -> Transaction:
-    """Return the transaction with the route ranks and guest hosts of each service whose routes it changes.
+    """Return the transaction with `Service.route_ranks` and `Service.guest_hosts` updated for each service whose routes
+    change, or that moves to another stack with its routes.
 
-    The service's new revision gets the version of `view`, so that the store refuses it if another service has claimed
-    one of its hosts in the meantime. See `HostOwnership` for `owns_name`.
+    The service's new revision is stamped with the store version of `view`, so that the store refuses it if another
+    service has stored routes on one of its hosts in the meantime. See `HostOwnership` for `owns_name`.
     """
 
     def has_new_routes(changed: Service | Revision) -> bool:

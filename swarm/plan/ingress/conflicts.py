@@ -1,7 +1,8 @@
 """Finds the conflicts between a service's new routes and the routes of other services. Pure.
 
-Only routes that are new or changed are examined, so that a conflict caused by somebody else, such as the removal of a
-canary's primary, never blocks an update.
+Only routes that are new or changed are examined, so that a conflict caused by another service never blocks an update.
+For example, a canary route (one with a `share`) needs a primary route with the same host and path, but the service that
+has the primary route may have removed it since.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ REDIRECTS_MAX = 20
 """The maximum length of a chain of redirects. Browsers give up after this many."""
 
 DepartingRoutes: TypeAlias = Collection[tuple[ServiceId, str]]
-"""The service and `make_route_key` of each route that a later step of the same release removes."""
+"""The routes that a stack release is about to remove, as (service ID, `make_route_key`) pairs. They cause no conflicts."""
 
 
 @frozen
 class RouteConflict:
-    """The reason why a route on this host cannot be stored."""
+    """The reason why a route on `host` cannot be stored, with an optional hint on how to resolve the conflict."""
 
     host: str
     text: str
@@ -38,7 +39,12 @@ class RouteConflict:
 
 
 def find_conflicts(view: StoreView, service: Service, departing: DepartingRoutes = ()) -> Iterator[RouteConflict]:
-    """Yield the conflicts of a service's new spec: duplicate routes, canaries without a primary, and redirect cycles."""
+    """Yield the conflicts between the routes of `service`, which has its new spec, and the stored routes of other
+    services.
+
+    The conflicts are duplicate routes, canary routes without a compatible primary route, and redirects that form a
+    cycle or too long a chain. The routes in `departing` are treated as already removed.
+    """
     stored = view.service(service.id)
     old_routes = () if stored is None else stored.spec.routes
     old_keys, unchanged = set(map(make_route_key, old_routes)), set(map(strip_assigned_numbers, old_routes))
@@ -57,7 +63,8 @@ def find_conflicts(view: StoreView, service: Service, departing: DepartingRoutes
 
     for route in changed:
         if make_route_key(route) not in old_keys:
-            # A rollback may undo the promotion of a canary, although the old primary is gone by then.
+            # A canary is promoted by removing its `share` and the other service's primary route. A rollback may restore
+            # the `share`, so it must be accepted although there is no primary route anymore.
             was_promoted = route.share > 0 and route.address in old_keys and route.address in list_former_canaries()
             yield from _check_new_route(route, map_other_routes(route.host), needs_primary=not was_promoted)
     redirects = [route for route in changed if route.redirect]
@@ -66,7 +73,7 @@ def find_conflicts(view: StoreView, service: Service, departing: DepartingRoutes
 
 
 def strip_assigned_numbers(route: Route) -> Route:
-    """Return the route without the numbers that the leader assigns."""
+    """Return the route without the fields that the leader assigns: `hidden_port` and `auth_number`."""
     return evolve(route, hidden_port=0, auth_number=FileNumber(0))
 
 
@@ -92,8 +99,10 @@ def _check_new_route(route: Route, others: dict[str, RouteUse], *, needs_primary
 
 
 def rank_routes(view: StoreView, service: Service) -> dict[str, int]:
-    """Return `Service.route_ranks` for a service's new spec. A new route ranks behind the existing routes with the same
-    key.
+    """Return `Service.route_ranks` for a service's new spec.
+
+    A new route that duplicates stored routes gets a higher rank than they have, so it receives no requests until they
+    are removed.
     """
     stored = view.service(service.id)
     old_keys = set() if stored is None else set(map(make_route_key, stored.spec.routes))
@@ -118,7 +127,9 @@ class _RedirectGraph:
         self._redirect_paths: dict[str, list[str]] = {}
 
     def find_cycles(self, redirects: Collection[Route]) -> Iterator[RouteConflict]:
-        """Yield a conflict for each of these redirects that sends the requests for some path around in a cycle."""
+        """Yield a conflict for each of these redirects that, for some request path, leads into a cycle or a chain of
+        more than `REDIRECTS_MAX` redirects.
+        """
         for route in {(route.redirect, route.path): route for route in redirects}.values():
             # A redirect keeps the path, but a longer path may match a different route at a later host.
             paths = [route.path]
@@ -156,7 +167,9 @@ class _RedirectGraph:
         return chain
 
     def _get_routes(self, host: str) -> dict[str, Route]:
-        """Return the routes by path that serve a host: its own, or else those of the wildcard that covers it."""
+        """Return the routes that serve a host, keyed by path. If the host has none, return those of the wildcard that
+        covers it.
+        """
         return self._get_exact_routes(host) or self._get_exact_routes(to_wildcard(host))
 
     def _get_exact_routes(self, host: str) -> dict[str, Route]:

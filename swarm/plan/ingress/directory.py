@@ -1,9 +1,13 @@
-"""Tracks the routed hosts on the leader: their entries, and what each ingress node has received and confirmed. Pure.
+"""Tracks, on the leader, each routed host's configuration and the updates that each ingress node has applied. Pure.
 
-A subscription stores the names of changed hosts instead of queued messages, and a page is built from the current
-entries when the node can accept one. The full state is just the case in which every host is marked. Removed hosts are
-marked too, so the marks could grow without bound. If a node falls too far behind, its marks are therefore dropped and
-it starts over with the full state.
+Each host has an *entry* with its routes, access rules and certificate. An ingress node subscribes to the entries and
+receives them in messages called *pages*. The last page of a series carries a *checkpoint*, which the node confirms once
+it has applied the pages.
+
+A subscription does not queue messages. It stores the names of the hosts that have changed, and a page is built from the
+current entries when the node can accept one. To send the full state, all hosts are marked as changed. Removed hosts are
+marked too, so the set of names could grow without bound. If a node falls too far behind, its set is therefore dropped
+and the node receives the full state again.
 
 The digest of the state is the sum of the entries' hashes. A change updates it in constant time, and every leader
 computes the same digest, so after an election no hosts are resent to a node that is up to date.
@@ -36,7 +40,7 @@ DIGEST_BYTES = 32
 class _Entry:
     routed: RoutedHost
     sequence: int
-    """The number of the change that produced this entry."""
+    """The value of `IngressDirectory.sequence` when this entry last changed."""
     hash: int = field(repr=False)
     size_bytes: int
 
@@ -47,8 +51,8 @@ class IngressSubscription:
 
     id: str
     offered_digest: bytes | None = field(repr=False)
-    """The digest that the node sent when it subscribed. It is empty if the node needs the full state, and None once the
-    first page has been built.
+    """The digest of the hosts that the node already had when it subscribed. It is empty if the node needs the full
+    state, and None once the first page has been built.
     """
     unsent: dict[str, None] = field(factory=dict)
     """The hosts that have changed since they were last sent, in order."""
@@ -59,7 +63,10 @@ class IngressSubscription:
 
 
 class IngressDirectory:
-    """The routed hosts and the subscriptions of the ingress nodes. The directory is empty on followers."""
+    """The leader's table of the routed hosts' configuration and of the ingress nodes' subscriptions to it.
+
+    The table is empty on followers.
+    """
 
     def __init__(self) -> None:
         self.clear()
@@ -67,7 +74,7 @@ class IngressDirectory:
     def clear(self) -> None:
         """Forget all hosts and subscriptions."""
         self.sequence = 1
-        """The number of the latest change."""
+        """A counter that increases with every change to a host's entry or to the proxy settings."""
         self._entries: dict[str, _Entry] = {}
         self._stale: dict[str, None] = {}
         """The hosts whose entries must be rebuilt from the store."""
@@ -80,18 +87,21 @@ class IngressDirectory:
 
     # --- the store --------------------------------------------------------------------------------------------------
     def mark_stale(self, hosts: Iterable[str]) -> None:
-        """Mark hosts whose site or certificate may have changed."""
+        """Mark hosts whose routes, access rules or certificate may have changed, so that `refresh_batch` rebuilds their
+        entries.
+        """
         self._stale.update(dict.fromkeys(hosts))
 
     def mark_all_stale(self, view: StoreView) -> None:
-        """Mark every host, because store events were missed."""
+        """Mark every host for rebuilding by `refresh_batch`. Call this if store events were missed."""
         self.mark_stale([*self._entries, *view.routes.list_hosts()])
 
     def refresh_batch(self, view: StoreView, on_failure: Callable[[str, Exception], None]) -> bool:
-        """Rebuild the settings and a batch of stale hosts. Return True if stale hosts remain.
+        """Rebuild the proxy settings and the entries of up to `HOSTS_PER_BATCH` stale hosts. Return True if stale hosts
+        remain.
 
-        A host that cannot be built is passed to `on_failure` and removed, because its old entry might lack new access
-        rules.
+        If building an entry raises an exception, the host and the exception are passed to `on_failure`. The host's old
+        entry is then removed, because it might lack new access rules.
         """
         settings = build_proxy_settings(view)
         if settings != self._settings:
@@ -131,22 +141,28 @@ class IngressDirectory:
 
     # --- the nodes --------------------------------------------------------------------------------------------------
     def subscribe(self, node_id: NodeId, subscription_id: str, digest: bytes) -> None:
-        """Start a node's subscription, replacing its earlier one. `digest` identifies the hosts that the node has."""
+        """Start a node's subscription, replacing its earlier one.
+
+        `digest` comes from the last checkpoint that the node has received. If it is still current, no hosts are resent.
+        """
         self._subscriptions[node_id] = IngressSubscription(subscription_id, digest)
 
     def unsubscribe(self, node_id: NodeId) -> None:
         self._subscriptions.pop(node_id, None)
 
     def confirm(self, node_id: NodeId, subscription_id: str, sequence: int) -> None:
-        """Record that a node serves a checkpoint. A confirmation for an earlier subscription is ignored."""
+        """Record that a node has applied all changes up to `sequence`. A confirmation for an earlier subscription is
+        ignored.
+        """
         subscription = self._subscriptions.get(node_id)
         if subscription is not None and subscription.id == subscription_id:
             subscription.confirmed = max(subscription.confirmed, min(sequence, subscription.sent))
 
     def build_page(self, node_id: NodeId) -> IngressUpdate | None:
-        """Return the next page for a subscribed node, or None if it has received everything.
+        """Return the next update message for a subscribed node, or None if the node has been sent everything.
 
-        No host may be stale, or the checkpoint would present a part of the state as complete.
+        Call `refresh_batch` until no stale hosts remain before calling this method. Otherwise the node would take a
+        partial state for the complete one.
         """
         assert not self._stale, "all hosts must be rebuilt before a page is sent"
         subscription = self._subscriptions[node_id]
@@ -175,8 +191,10 @@ class IngressDirectory:
         return IngressUpdate(is_reset, tuple(hosts), tuple(removed), checkpoint)
 
     def list_pending_nodes(self, view: StoreView, host: str) -> list[Node]:
-        """Return the reachable ingress nodes that do not serve the host's site and certificate, the settings and the
-        thumbprint as they are in `view`. For a host without routes, these are the nodes that may still serve it.
+        """Return the reachable ingress nodes that have not confirmed the host's configuration as it is in `view`.
+
+        The configuration consists of the host's routes, access rules and certificate, and the proxy settings, including
+        the ACME account's thumbprint. For a host without routes, the result is the nodes that may still serve it.
 
         Nodes that report a proxy error are left out, because waiting for them would not help.
         """
@@ -185,7 +203,8 @@ class IngressDirectory:
         nodes = self._list_serving_nodes(view)
         entry = self._entries.get(host)
         try:
-            # Compare with the store instead of trusting the marks, since the latest events may still be in the mailbox.
+            # Compare with the store instead of relying on `_stale`, because the latest store events may still be in the
+            # actor's mailbox.
             is_current = build_routed_host(view, host) == (None if entry is None else entry.routed)
         except Exception:  # `refresh_batch` reports the bug; no node serves this host
             is_current = False

@@ -2,14 +2,15 @@
 
 A task serves the hidden ports of its own revision, so the choice of numbers decides two things:
 
-1. Which tasks are replaced. A route to a port that is already routed reuses its number, and replaces no task.
-2. Which tasks a route reaches during an update. A route whose port changes keeps its number, so it reaches the old
-   tasks at the old port and the new tasks at the new one. No other route may join that number, because a public host
-   would then reach the old tasks' old port, which may be a private one.
+1. Which tasks are replaced. A new route to a target port that the service already routes reuses that port's hidden
+   port, so no task is replaced.
+2. Which tasks a route reaches during an update. A route whose target port changes keeps its hidden port, so it reaches
+   the old tasks at the old target port and the new tasks at the new one. No other route may start using that hidden
+   port, because a public host would then reach the old tasks' old target port, which may be a private one.
 
-A number belongs to a service for as long as a stored revision has it, which covers all tasks and rollback targets. A
-node that has lost contact with the managers may go on using the number after that, so released numbers go to the back
-of the queue: they are reused only when no other number is free, oldest first.
+A hidden port belongs to a service for as long as one of its stored revisions uses it, which covers all tasks and
+rollback targets. A node that has lost contact with the managers may keep using the port after that. Released ports are
+therefore reused only when no other port is free, starting with the one that was released first.
 """
 
 from __future__ import annotations
@@ -35,9 +36,11 @@ HIDDEN_PORT_COUNT = HIDDEN_LAST - HIDDEN_FIRST + 1
 
 
 def assign_hidden_ports(view: StoreView, id: ServiceId, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with a hidden port for each route that has a port. The numbers in `spec` are ignored.
+    """Return the spec with `hidden_port` set on each route that has a target port. Existing values in `spec` are
+    ignored.
 
-    Raises PRECONDITION if the service needs a new number and none is free.
+    A hidden port is the routing mesh port through which the proxies reach the tasks. Raises PRECONDITION if the service
+    needs a new one and none is free.
     """
     if not spec.routes:
         return spec
@@ -56,7 +59,7 @@ def assign_hidden_ports(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Se
 
 
 def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collection[Route]) -> dict[Route, int]:
-    """Return the numbers of the routes that keep the hidden port that their host and path already have."""
+    """Return the hidden port of each route that keeps the one that `old_spec` uses for the same host and path."""
     old_routes = {(route.host, route.path): route for route in old_spec.routes if route.hidden_port}
     pairs = [(route, old) for route in routes if (old := old_routes.get((route.host, route.path))) is not None]
     numbers = {route: old.hidden_port for route, old in pairs if route.port == old.port}
@@ -67,7 +70,8 @@ def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collectio
     if moved and are_ports_served and has_equivalent_tasks(evolve(old_spec, routes=()), evolve(spec, routes=())):
         return numbers  # no task is replaced, so each changed route reuses the hidden port of its new target port
     for route, old in moved:
-        # Routes that shared a number may now go to different ports. Only one of those ports can keep the number.
+        # Routes that shared a hidden port may now have different target ports. Only one of those target ports can keep
+        # it.
         if targets.setdefault(old.hidden_port, route.port) == route.port:
             numbers[route] = old.hidden_port
     return numbers
@@ -77,7 +81,7 @@ def _map_reusable_numbers(view: StoreView, service: Service | None, inherited: M
     """Map each target port to a hidden port that a new route can reuse. A hidden port qualifies if it forwards only to
     that target port in the old spec, the new spec and all running tasks.
 
-    `inherited` maps the numbers that the new spec already has to their ports.
+    `inherited` maps each hidden port that is already assigned in the new spec to its target port.
     """
     if service is None:
         return {}

@@ -1,4 +1,4 @@
-"""Builds, from the store, the entries that ingress nodes receive, and finds the hosts that a store event affects. Pure."""
+"""Builds the configuration that ingress nodes receive for each host, and finds the hosts that a store event affects. Pure."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ from swarm.plan.ingress.sites import build_site
 from swarm.plan.ingress.updates import RoutedHost
 
 WATCHED_KINDS = frozenset({Kind.CLUSTER, Kind.NODE, Kind.SERVICE, Kind.CERTIFICATE, Kind.ACME_ACCOUNT})
-"""The kinds of objects that determine what the ingress nodes receive, and which nodes those are."""
+"""The kinds of store objects that determine the proxies' configuration and the set of ingress nodes."""
 
 
 def build_routed_host(view: StoreView, host: str) -> RoutedHost | None:
-    """Return a host's entry, or None if it has no route. A key is included only while a route with TLS needs it."""
+    """Return the routes, access rules and certificate that ingress nodes need for a host, or None if it has no route.
+
+    The certificate and its private key are included only while the host is served over HTTPS.
+    """
     site = build_site(view, host)
     if site is None:
         return None
@@ -40,7 +43,7 @@ def build_proxy_settings(view: StoreView) -> ProxySettings:
 
 
 def list_affected_hosts(view: StoreView, event: Event) -> list[str]:
-    """Return the hosts whose entries the event may have changed. A host may be listed more than once."""
+    """Return the hosts for which the event may change the result of `build_routed_host`. The list may have duplicates."""
     changed = event.object
     if isinstance(changed, HostCertificate):
         if not changed.host.startswith("*."):

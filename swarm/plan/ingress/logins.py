@@ -25,7 +25,7 @@ def hash_logins(secret: bytes) -> tuple[str, ...]:
 
 
 def check_login_secret(secret: ClusterFile, service_name: str) -> None:
-    """Raise INVALID unless a route of this service can use the secret for `auth`. The error never quotes the content."""
+    """Raise INVALID unless the secret is a usable list of logins for a route's `auth`. The error never quotes the content."""
     logins = _list_logins(secret.data)
     if secret.driver:
         problem = f"driver {secret.driver} provides its content only to tasks"

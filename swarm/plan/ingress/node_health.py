@@ -26,11 +26,11 @@ class IngressHealth:
     """The state of the proxies of a cluster that has routes."""
 
     problems: tuple[RouteProblem, ...]
-    """The problems of the whole cluster and of each node. They are outages if no node serves routes."""
+    """The problems of the whole cluster and of each node. A node's failure has severity `OUTAGE` if no node serves routes."""
     refusals: dict[str, list[RouteProblem]]
-    """The nodes' refusals to load a certificate, by the certificate's host."""
+    """A problem for each node whose proxy cannot load a certificate, keyed by the certificate's host."""
     skipped_routes: dict[str, list[RouteProblem]]
-    """The nodes' reports that they have left out a route, by the route's host."""
+    """A problem for each node whose proxy has skipped a route as invalid, keyed by the route's host."""
     refused_ports: dict[str, list[tuple[str, str]]]
     """A (node name, reason) pair for each serving node that cannot open a port. The key is the port, such as
     `61000/tcp`.
@@ -40,7 +40,10 @@ class IngressHealth:
 
 
 def is_selected_for_ingress(settings: IngressSettings, node: Node) -> bool:
-    """Return True if users expect the node to serve routes, even if its version is too old for that."""
+    """Return True if the node has joined the cluster and matches the ingress constraints.
+
+    Unlike `is_ingress_node`, this includes nodes whose version is too old to run a proxy, so that they can be reported.
+    """
     # A node without a hostname has joined but has not described itself yet, so its version is unknown.
     has_joined = node.spec.membership is Membership.ACCEPTED and bool(node.description.hostname)
     return has_joined and matches_ingress_constraints(settings, node)

@@ -1,12 +1,15 @@
-"""Decides which stack a host belongs to, and who may change the routes on it. Pure.
+"""Decides which stack a host name belongs to, and who may change the routes on it. Pure.
 
-1. A service holds the hosts of its current spec, and those to which its unfinished update or release may roll back.
-2. Holds overlap if they name the same host, or if one is a wildcard that covers the other.
-3. A host belongs to the stack that held it first. An admin may add services of other stacks, which become guests.
-4. A deployer may change a host's routes only if every overlapping hold is the stack's own or, where the stack owns the
-   host, a guest's. A guest may still remove its routes, and change the port, protocol and logins of its tasks.
+1. A service *holds* (reserves) the hosts that its current spec routes. While an update or a stack release is
+   unfinished, the service also holds the hosts that a rollback would restore.
+2. Two holds overlap if they name the same host, or if one is a wildcard that covers the other.
+3. A host belongs to the stack that held it first. An admin may let services of other stacks route it too. These
+   services are *guests* on the host.
+4. A deployer (a user who may change only certain stacks) may change a host's routes only if every overlapping hold
+   belongs to the stack being changed. If that stack owns the host, the holds of guests are ignored. A guest's deployer
+   may still remove the guest's routes, and change their port, their protocol and the version of their `auth` secret.
 
-A service without a stack label counts toward the stack that its name begins with, if any.
+A service without a stack label is treated as part of the stack that its name begins with, if any.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from swarm.plan.networks.stacks import find_stack, infer_stack
 
 @frozen
 class HostHold:
-    """A service's hold on a host or wildcard."""
+    """A service's reservation of a host or wildcard, which it routes now or would route again after a rollback."""
 
     host: str
     service: Service
@@ -38,7 +41,10 @@ class HostHold:
 
 
 class HostOwnership:
-    """The ownership of hosts as it affects one service. It is valid only while the view does not change."""
+    """A helper that determines which hosts one service may route, given the hosts that other stacks have reserved.
+
+    An instance is valid only while the view does not change.
+    """
 
     def __init__(self, view: StoreView, service: Service, owns_name: Callable[[str], bool] | None = None) -> None:
         """`service` has the new spec. If a deployer makes the change, `owns_name` returns True for the names of the
@@ -51,7 +57,7 @@ class HostOwnership:
         self._hosts_by_revision: dict[str, set[str]] = {}
 
     def find_foreign_hold(self, host: str) -> HostHold | None:
-        """Return a hold of another stack that keeps the service from changing the host's routes, or None."""
+        """Return another stack's reservation that prevents the service from changing the host's routes, or None."""
         holds = [*self._iter_holds(host)]
         foreign = [hold for hold in holds if not self._is_own(hold.service)]
         own = [hold for hold in holds if self._is_own(hold.service) and hold.host in (host, to_wildcard(host))]
@@ -60,11 +66,13 @@ class HostOwnership:
         return min(foreign, key=lambda hold: (hold.is_guest, not hold.is_current, hold.host), default=None)
 
     def is_held(self, host: str) -> bool:
-        """Return True if the service's stack already holds exactly this host or wildcard."""
+        """Return True if the service's stack already routes exactly this host or wildcard, or would after a rollback."""
         return any(hold.host == host and self._is_own(hold.service) for hold in self._iter_holds(host))
 
     def list_guest_hosts(self) -> tuple[str, ...]:
-        """Return the service's `guest_hosts` for its new spec."""
+        """Return the new value of `Service.guest_hosts`: the hosts that the service routes although another stack owns
+        them.
+        """
         old = self._view.service(self._service.id)
         hosts = {route.host for route in self._service.spec.routes}
         is_same_stack = old is not None and get_owning_stack(old.spec) == self._stack
@@ -110,12 +118,19 @@ def _may_be_served(view: StoreView, service: Service, revision: Revision) -> boo
 
 
 def get_owning_stack(spec: ServiceSpec) -> str:
-    """Return the case-folded stack that owns the service's hosts, or an empty string if there is none."""
+    """Return the case-folded name of the service's stack, or an empty string if it has none.
+
+    For a service without a stack label, the stack is inferred from the prefix of the service's name.
+    """
     return find_stack(spec).casefold() or infer_stack(spec.name, "")
 
 
 def list_claimed_hosts(old_spec: ServiceSpec | None, spec: ServiceSpec) -> list[str]:
-    """Return the hosts on which the change adds a route, or alters which requests a route receives or admits."""
+    """Return the hosts whose ownership must be checked when a service changes from `old_spec` to `spec`, sorted.
+
+    These are the hosts on which `spec` adds a route, or changes anything other than a route's port, protocol or secret
+    version. If the service is new or moves to another stack, all of its hosts are returned.
+    """
     is_same_stack = old_spec is not None and get_owning_stack(old_spec) == get_owning_stack(spec)
     old = set(map(_strip_backend, old_spec.routes)) if old_spec is not None and is_same_stack else set()
     return sorted({route.host for route in spec.routes if _strip_backend(route) not in old})
@@ -126,7 +141,7 @@ def _strip_backend(route: Route) -> Route:
 
 
 def describe_foreign_hold(host: str, hold: HostHold) -> str:
-    """Return a message that names the host's owner. The text names no path, port or secret of the other stack."""
+    """Return a message that says which stack or service owns the host. It reveals no path, port or secret of the owner."""
     stack = find_stack(hold.service.spec)
     owner = f"stack {stack}" if stack else f"service {hold.service.spec.name}"
     if hold.host == host:

@@ -3,8 +3,10 @@
 A command waits for routes only after their services have converged, and the leader's updates and releases never look
 at routes. So no problem of a node or a certificate can fail or roll back a release.
 
-1. While no request can reach a service, or a node or task is pending, the command waits. It gives up after a grace period.
-2. While a first certificate is being ordered, the command waits until a minute after the service changed.
+1. While no request can reach a service, a node has not applied a route yet, or a task is still starting, the command
+   waits. It fails after a grace period.
+2. While a host's first certificate is being ordered, the command waits, but only until a minute after the service
+   changed.
 3. Every other problem is reported, and the command succeeds.
 """
 
@@ -39,15 +41,19 @@ PORT_REPORT_DELAY_S = 2.5
 has not been reported is assumed to be open.
 """
 NODE_FAILURE_GRACE_S = 5.0
-"""The grace period while no node serves routes. It is short because the cause rarely goes away by itself."""
+"""Seconds for which a command waits before it fails if no ingress node can serve a route. The period is short because
+the cause rarely goes away by itself.
+"""
 STARTUP_WAIT_S = 120.0
-"""Seconds after a task's start during which a closed port fails no command, unless the task has a health check. Until
-then, a wrong port cannot be distinguished from a program that starts slowly.
+"""Seconds after a task's start during which a command does not fail just because the task accepts no connections.
+
+Until then, a wrong port cannot be distinguished from a program that starts slowly. This does not apply to a task that
+has a health check.
 """
 URLS_MAX = 10
 PROBLEMS_MAX = 20
 LETS_ENCRYPT_TERMS_URL = "https://letsencrypt.org/repository/"
-"""The page with Let's Encrypt's terms of service. It is shown until the URL in the CA's directory is known."""
+"""The page with Let's Encrypt's terms of service. It is shown until the leader has fetched the current URL from the CA."""
 _TASK_PROBLEM_KINDS = (ProblemKind.NO_TASK, ProblemKind.PORT_CLOSED)
 _UNSERVED_SEVERITIES = (Severity.OUTAGE, Severity.PENDING)
 
@@ -98,7 +104,8 @@ class RouteWait:
             return evolve(progress, waits_for=_summarize(blockers), failure=next(overdue, ""))
         if self._unblocked_since_s is None:
             self._unblocked_since_s = now_s
-        # The limit keeps a service whose tasks are constantly replaced from blocking the command forever.
+        # Wait briefly for the nodes to report closed ports of new tasks. The time limit keeps a service whose tasks are
+        # constantly replaced from blocking the command forever.
         may_check = now_s - self._unblocked_since_s < PORT_REPORT_DELAY_S
         if may_check and any(_has_unverified_port(view, service, now) for service in services):
             return evolve(progress, waits_for="checking that the tasks accept connections")
@@ -122,10 +129,11 @@ class RouteWait:
 
 
 def _identify_cause(blocker: RouteProblem) -> str:
-    """Return the key under which a problem's grace period is counted."""
+    """Return the key that identifies a problem's cause. Problems with the same key share one grace period."""
     if blocker.kind in _TASK_PROBLEM_KINDS:
         return "tasks"  # a task that keeps crashing alternates between the two kinds
-    # Each new certificate is briefly pending on the nodes, so with many hosts, some confirmation is always missing.
+    # Each host has its own grace period for unconfirmed changes. Every new certificate is briefly unconfirmed, so with
+    # many hosts a shared timer would never be reset.
     return blocker.text if blocker.kind == ProblemKind.NODE_PENDING else blocker.kind
 
 
@@ -155,7 +163,9 @@ def _has_unverified_port(view: StoreView, service: Service, now: Instant) -> boo
 
 
 def _describe_terms(view: StoreView, services: Sequence[Service]) -> str:
-    """Name the CA's terms of service if the latest change to `services` added the cluster's first automatic certificate."""
+    """Return a notice about the CA's terms of service if the latest change to `services` added the cluster's first
+    route that needs an automatic certificate. Otherwise return an empty string.
+    """
     ids = {service.id for service in services}
     if not any(_needs_automatic_certificate(view, service.spec) for service in services):
         return ""

@@ -1,8 +1,9 @@
 """Finds the hosts that a change to one service would leave without their `auth` or `allow` rule. Pure.
 
-These rules cover the whole host, so a service may rely on the rule of another one, as a canary relies on its primary's.
-A rule must therefore not end merely because the service that has it leaves the host. The services that remain inherit
-it. A rule that is removed on purpose does end, with a warning.
+These access rules cover the whole host, so one service may rely on a rule that another service sets. For example, a
+canary may rely on the rule of the primary route. A rule must therefore not end merely because the service that sets it
+stops routing the host. Instead, the services that still route the host inherit the rule. If a service removes the rule
+but keeps routing the host, the removal is deliberate, and the rule ends with a warning.
 """
 
 from __future__ import annotations
@@ -32,11 +33,13 @@ class LostRule:
     dependents: tuple[ServiceId, ...]
     """The other services that route the host."""
     is_abandoned: bool
-    """Whether the service leaves the host altogether, rather than removing the rule from a host that it still routes."""
+    """True if the service stops routing the host. False if it keeps routing the host and only removes the rule."""
 
 
 def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) -> list[LostRule]:
-    """Return the rules that hosts lose if the stored `service` gets these routes. A removed service has no routes."""
+    """Return the `auth` and `allow` rules that still-routed hosts would lose if the routes of the stored `service` were
+    replaced by `routes`. For a service that is being removed, pass no routes.
+    """
     if not service.spec.routes or service.spec.routes == routes:
         return []
     lost, hosts = [], {route.host for route in routes}
@@ -52,7 +55,12 @@ def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) 
 
 
 def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[Route]) -> set[ServiceId]:
-    """Return the other services whose rules keep a third service protected once the stored `service` gets these routes."""
+    """Return the other services whose `auth` or `allow` rule keeps a host protected if the routes of the stored
+    `service` are replaced by `routes`.
+
+    A service is returned if it sets a rule that `service` drops from the same host, and a third service routes that
+    host without setting the rule itself.
+    """
     holders: set[ServiceId] = set()
     for key in ACCESS_KEYS if service.spec.routes != routes else ():
         old, new = ({route.host for route in each if getattr(route, key)} for each in (service.spec.routes, routes))
@@ -65,7 +73,7 @@ def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[R
 
 
 def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
-    """Return the spec with each rule set on its routes on that rule's host."""
+    """Return the spec with each `auth` or `allow` rule in `rules` copied to the spec's routes on the same host."""
     sources = {(rule.key, rule.source.host): rule.source for rule in rules}
 
     def protect(route: Route) -> Route:
@@ -76,7 +84,7 @@ def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
 
 
 def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:
-    """Return one warning for each kind of rule that ends, naming its hosts."""
+    """Return one warning about the hosts that lose `auth` and one about the hosts that lose `allow`, if there are any."""
     warnings = []
     for key, effect in (("auth", "no login is required"), ("allow", "clients may connect from any address")):
         if hosts := [rule.source.host for rule in rules if rule.key == key]:

@@ -23,7 +23,10 @@ _KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY")
 
 
 def render_bundle(certificate: ServerCertificate) -> str:
-    """Return the chain followed by the key, in PEM format. Raises ValueError with the reason if that is impossible."""
+    """Return the chain followed by the private key, in PEM format.
+
+    Raises ValueError if the host name is invalid, the chain or key is not in PEM format, or the result is too large.
+    """
     if not is_valid_host(certificate.host):
         raise ValueError("the host name is invalid")
     chain = _list_blocks(certificate.chain, ("CERTIFICATE",))
@@ -37,20 +40,28 @@ def render_bundle(certificate: ServerCertificate) -> str:
 
 
 def format_certificate_path(host: str) -> str:
-    """Return the path of a host's bundle, which is also its name in the runtime API.
+    """Return the path of the PEM file with a host's chain and key. HAProxy's runtime API uses it as the certificate's
+    name.
 
-    The host itself is unsuitable: it may be too long, and HAProxy gives endings such as `.key` a meaning.
+    The file is named after a hash of the host, because the host name may be too long for a file name, and HAProxy
+    treats suffixes such as `.key` specially.
     """
     return f"{CERTIFICATE_DIRECTORY}/{hashlib.sha256(host.encode()).hexdigest()[:32]}.pem"
 
 
 def format_list_entry(host: str) -> str:
-    """Return a host's line in the certificate list. The certificate is used for no other name that it contains."""
+    """Return a host's line in HAProxy's `crt-list` file.
+
+    The line has an SNI filter, so the certificate is presented only for this host, even if it is valid for other names.
+    """
     return f"{format_certificate_path(host)} {host}\n"
 
 
 def render_certificate_list(hosts: Iterable[str]) -> str:
-    """Return the certificate list. Its first entry is presented to clients that ask for any other name."""
+    """Return the text of HAProxy's `crt-list` file for these hosts.
+
+    The first entry is the default certificate, which is presented to clients that ask for a host that is not listed.
+    """
     return "".join([f"{DEFAULT_CERTIFICATE_FILE} !*\n", *map(format_list_entry, sorted(hosts))])
 
 

@@ -1,6 +1,7 @@
 """Renders the desired state of a proxy as the entries of HAProxy's map, and orders the changes to that map. Pure.
 
-There is one map, so that it can be replaced atomically. It is a prefix tree, in which the longest key wins:
+All routes, access rules and settings are in a single map, so that they can be replaced atomically. HAProxy looks keys
+up by prefix, and the longest matching key wins. The map has these kinds of entries:
 
     HOST/PATH/              FLAGS|COUNTER|PORT or HOST|CANARY PORT|SHARE|ALLOW SET|LOGIN SET
     ALLOW SET:LENGTH:HEX    an allowed range, as the leading hex digits of addresses with LENGTH digits
@@ -9,8 +10,10 @@ There is one map, so that it can be replaced atomically. It is a prefix tree, in
     +thumbprint:  +log:     settings
     +retired:               only in a process that has been replaced: the time after which it refuses requests
 
-A route's entry names its access rules, so a route never exists without them. A set's name is the digest of its content,
-so changing a host's rules switches each route from one complete set to another.
+In a route's entry, FLAGS are `RouteFlag` letters and COUNTER is the key of the route's request counters. ALLOW SET and
+LOGIN SET are the names of the host's set of allowed address ranges and its set of logins. Because the entry refers to
+these sets, a route never exists without its access rules. A set's name is the digest of its content, so changing a
+host's rules switches each route from one complete set to another.
 
 The leader has validated all text, but it is checked again here, because it becomes lines of a file and arguments of
 runtime commands. Invalid text is left out in a way that never widens access and never affects another host.
@@ -34,7 +37,7 @@ _PATH_PATTERN = re.compile(r"(?=.{0,1024}\Z)(/[A-Za-z0-9._~@+%-]+)*")
 _LOGIN_PATTERN = re.compile(r"[0-9A-F]{64}")
 _THUMBPRINT_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _PRESENT = "1"
-"""The value of the entries whose key is all that matters."""
+"""The placeholder value of the map entries that are only tested for existence, such as the members of a set."""
 
 
 class RouteFlag(StrEnum):
@@ -80,13 +83,15 @@ class _RenderedSite:
 
 @frozen
 class ProxyMap:
-    """The entries of the map. They are also kept by site, so that the next version renders only the changed sites."""
+    """The entries of HAProxy's map. They are also cached by host, so that `render_map` renders only the hosts that
+    changed.
+    """
 
     entries: Mapping[str, str] = field(factory=dict, repr=False)
     sites: Mapping[str, _RenderedSite] = field(factory=dict, repr=False)
 
     def list_incomplete_hosts(self) -> list[str]:
-        """Return the hosts that lack a route because its text is invalid."""
+        """Return the hosts that have a route that cannot be served because its host name, path or redirect is invalid."""
         return [host for host, rendered in self.sites.items() if not rendered.is_complete]
 
 
@@ -96,7 +101,7 @@ def is_valid_host(host: str) -> bool:
 
 
 def render_map(state: ProxyState, previous: ProxyMap) -> ProxyMap:
-    """Return the map for `state`. The entries of unchanged sites are taken from `previous`."""
+    """Return HAProxy's map for `state`. The entries of unchanged hosts are reused from `previous`."""
     entries = _render_settings(state.settings)
     sites: dict[str, _RenderedSite] = {}
     for host, site in state.sites.items():
@@ -120,7 +125,7 @@ def parse_map(text: str) -> dict[str, str]:
 
 
 def list_counted_routes(entries: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return the host and path of each route, by the key of its counters."""
+    """Return the (host, path) of each route in the map, keyed by the route's key in HAProxy's table of request counters."""
     routes = {}
     for key, value in entries.items():
         flags, _, rest = value.partition("|")
@@ -147,7 +152,11 @@ def plan_map_edits(old: Mapping[str, str], new: Mapping[str, str]) -> list[MapEd
 
 
 def plan_retirement(deadline_s: float) -> MapEdit:
-    """Return the edit that makes a process close each connection after its response, and refuse requests after a Unix time."""
+    """Return the map edit that drains an HAProxy process that has been replaced by a new one.
+
+    After the edit, the process closes each connection after its response. After the Unix time `deadline_s`, it refuses
+    requests with status 421.
+    """
     return MapEdit(EditKind.ADD, "+retired:", f"{deadline_s * 1000:.0f}")
 
 
@@ -211,7 +220,10 @@ def _render_site(site: Site, empty_ports: frozenset[int]) -> dict[str, str]:
 
 
 def _render_destination(target: RouteTarget, empty_ports: frozenset[int]) -> tuple[str, str]:
-    """Return a target's flags, and the three fields that say where its requests go. Port 0 stands for status 503."""
+    """Return the flags of a route's map entry, and its `PORT or HOST|CANARY PORT|SHARE` fields.
+
+    A port that is invalid or in `empty_ports` is rendered as 0. The proxy answers requests for port 0 with status 503.
+    """
     if is_valid_host(target.redirect):
         return RouteFlag.REDIRECT, f"{target.redirect}|0|0"
     port, canary_port = (
@@ -232,12 +244,21 @@ def _join_flags(flags: Mapping[RouteFlag, bool]) -> str:
 
 
 def _compute_digest(lines: Iterable[str]) -> str:
-    """Return 128 bits of a digest, enough that no user can craft a set with the name of another host's set."""
+    """Return the first 128 bits of the lines' SHA-256 digest, in hex.
+
+    The digest names a set of logins or address ranges. It is long enough that no user can craft a set whose name
+    collides with that of another host's set.
+    """
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:32]
 
 
 def _list_address_prefixes(ranges: Iterable[str]) -> list[str]:
-    """Return the `LENGTH:HEX` prefixes that cover exactly the valid ranges. One range needs up to eight."""
+    """Convert CIDR ranges to sorted `LENGTH:HEX` prefixes that match exactly the same addresses. Invalid ranges are
+    skipped.
+
+    LENGTH is the number of hex digits in a full address (8 or 32), and HEX is the leading digits. A range whose prefix
+    length is not a multiple of four bits needs up to eight prefixes.
+    """
     prefixes: set[str] = set()
     for text in ranges:
         try:

@@ -12,7 +12,7 @@ from swarm.plan.ingress.proxy_state import RouteCounters
 VERSION_MIN = (2, 6)
 INSTALL_ADVICE = "apt-get install haproxy (2.6 or newer)"
 START_FAILURE = "HAProxy does not start"
-"""The beginning of the explanation of a failed start, unless a port is the cause."""
+"""The prefix of the message that `explain_start_failure` returns, unless HAProxy failed to bind a port."""
 REASON_LENGTH_MAX = 300
 COUNTER_MODULUS = 1 << 32
 """The value at which a counter in HAProxy's table wraps to 0: after 50 days at 1,000 requests a second."""
@@ -62,8 +62,9 @@ def unwrap_counters(counters: Iterable[RouteCounters], previous: Iterable[RouteC
     """Correct HAProxy's 32-bit counters for wraparound, given the previous result of this function for the same
     process.
 
-    The counters of a route wrap one by one. Prometheus would interpret the drop in their sum as a restart, and count
-    the remainder as new requests.
+    Each of a route's counters wraps independently, and the request count is the sum of the latency buckets. Without the
+    correction, Prometheus would interpret a drop in that sum as a restart, and count the rest of the sum as new
+    requests.
     """
     large = {(route.host, route.path): route for route in previous if route.requests >= COUNTER_MODULUS // 2}
     return tuple([_unwrap_route(route, large.get((route.host, route.path))) for route in counters])

@@ -15,7 +15,7 @@ class RouteTarget:
 
     path: str = ""
     port: int = 0
-    """The hidden port, or 0 for a redirect."""
+    """The hidden port (the routing mesh port through which the proxy reaches the service's tasks), or 0 for a redirect."""
     protocol: RouteProtocol = RouteProtocol.HTTP
     canary_port: int = 0
     """The hidden port of the service that receives `canary_share` percent of the requests, or 0."""
@@ -35,7 +35,7 @@ class Site:
     """The routes, sorted by path."""
     has_tls: bool = True
     answers_challenges: bool = False
-    """Whether the proxy answers HTTP-01 challenges, which it does only for hosts with automatic certificates."""
+    """Whether the proxy answers ACME HTTP-01 challenges, which it does only for hosts with automatic certificates."""
     allow: tuple[str, ...] = ()
     """The client address ranges that may reach the host. If empty, all clients may."""
     logins: tuple[str, ...] | None = field(default=None, repr=False)
@@ -69,7 +69,7 @@ class ProxyState:
 
     settings: ProxySettings = ProxySettings()
     sites: Mapping[str, Site] = field(factory=dict)
-    """The sites by host."""
+    """The routes and access rules of each routed host, keyed by host."""
     certificates: Mapping[str, ServerCertificate] = field(factory=dict)
     """The certificates by host, which may be a wildcard."""
     empty_ports: frozenset[int] = frozenset()

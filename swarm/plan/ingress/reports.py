@@ -109,7 +109,7 @@ class RouteProgress:
     """A report to a command that waits for routes. Its size does not depend on the number of routes."""
 
     waits_for: str = ""
-    """A description of what the command is waiting for, or empty if the wait is over."""
+    """A description of the condition that the command is waiting for, or empty if the wait is over."""
     is_serving: bool = False
     """Whether the nodes have the routes and the tasks accept connections, so that only certificates may be pending."""
     failure: str = ""

@@ -1,8 +1,11 @@
 """Decides which routes a service has after a rollback to its previous revision. Pure.
 
-A rollback undoes the route changes of the failed revision. It must not undo later ones, because they may have revoked a
-login or removed a host, and a deployer can make any update fail. An automatic rollback must not be refused either, so
-it leaves a host as it is if another service has taken the route in the meantime, or relies on its access rules.
+A rollback undoes the route changes of the failed revision. It must not undo later route changes, because they may have
+revoked a login or removed a host. A user who may deploy the service could otherwise revert them by making an update
+fail.
+
+An automatic rollback must never be refused because of a host's routes. It therefore keeps the current routes of a host
+if another service has taken over the old route in the meantime, or relies on the current access rules.
 """
 
 from __future__ import annotations
@@ -20,15 +23,21 @@ from swarm.plan.ingress.protection import find_lost_rules
 
 
 def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return `target` with the current routes of each host that has changed since the revision `failed`."""
+    """Return the rollback spec `target`, adjusted so that it does not undo route changes made after the spec `failed`.
+
+    Each host whose routes differ between `failed` and `current` keeps the routes that it has in `current`.
+    """
     if failed.routes == current.routes:
         return target
     return _keep_current_routes(target, current, {route.host for route in {*failed.routes} ^ {*current.routes}})
 
 
 def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
-    """Return the spec to roll back to, and the contested hosts. A host is contested if its routes in `spec` would be
-    refused or would leave another service unprotected. Such a host keeps the service's current routes.
+    """Return the rollback spec `spec`, adjusted so that it does not affect other services, and the hosts that were
+    adjusted.
+
+    A host keeps the service's current routes if its routes in `spec` would conflict with another service's routes,
+    would violate another stack's ownership, or would remove an access rule on which another service relies.
     """
     if spec.routes == service.spec.routes:
         return spec, []
@@ -46,8 +55,9 @@ def _keep_current_routes(target: ServiceSpec, current: ServiceSpec, hosts: Colle
 
 
 def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Route]:
-    """Return the routes, adjusted to the tasks of `target`. If `target` forwards a route's hidden port to a different
-    port, the route takes that port and its protocol.
+    """Return the routes with the target ports on which the tasks of the rollback spec `target` listen.
+
+    If `target` forwards a route's hidden port to a different target port, the route gets that port and its protocol.
     """
     backends = {route.hidden_port: route for route in target.routes if route.hidden_port}
     return [

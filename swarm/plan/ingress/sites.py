@@ -1,7 +1,9 @@
-"""Merges the routes of all services on a host into the site that the proxies serve. Pure.
+"""Merges the routes of all services on a host into one `Site`, the configuration that the proxies use for that host.
+Pure.
 
-`auth`, `allow` and `tls` cover the whole host. Where routes disagree, the result is the strictest one: a client must
-satisfy every route that sets a key, and one route with TLS turns TLS on. A route can therefore never weaken another.
+`auth`, `allow` and `tls` cover the whole host. Where routes disagree, the strictest setting wins: a client must satisfy
+the `auth` and `allow` rules of every route, and one route with TLS turns TLS on. A route can therefore never weaken the
+protection of another.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ from swarm.plan.ingress.proxy_state import RouteTarget, Site
 
 
 def build_site(view: StoreView, host: str) -> Site | None:
-    """Return the site of a host or wildcard, or None if no service routes it.
+    """Return the merged routes and access rules of a host or wildcard, or None if no service routes it.
 
-    The site changes only with the services that route the host, and with the custom certificates that cover it. A
-    secret needs no watching, because a route names an immutable version of it.
+    The result changes only when a service that routes the host changes, or a custom certificate that covers it. Callers
+    need not watch secrets, because a route refers to an immutable version of its `auth` secret.
     """
     uses = view.routes.list_uses(host)
     if not uses:
@@ -31,7 +33,8 @@ def build_site(view: StoreView, host: str) -> Site | None:
     has_tls = any(route.has_tls for route in routes)
     allow, logins = _intersect_allow_lists(routes), _intersect_logins(view, routes)
     if allow == ():
-        # The lists have no address in common. An empty list would admit every client, so accept no login instead.
+        # The `allow` lists have no address in common, so every client must be denied. An empty `allow` list would admit
+        # every client, so deny them with an empty list of logins instead.
         allow, logins = next(route.allow for route in routes if route.allow), ()
     return Site(
         host,
@@ -44,9 +47,10 @@ def build_site(view: StoreView, host: str) -> Site | None:
 
 
 def choose_serving_routes(uses: Iterable[RouteUse]) -> list[tuple[RouteUse, RouteUse | None]]:
-    """Return the primary route and the canary, if any, of each path. `uses` is the result of `RouteTable.list_uses`.
+    """Return, for each path of a host, the routes that receive its requests: a (primary, canary or None) pair.
 
-    A canary whose primary was removed becomes the primary, so that promoting a canary loses no request.
+    `uses` is the result of `RouteTable.list_uses`. A canary is a route with a `share`. If a path has only canaries, the
+    first one acts as the primary, so that no request fails while a canary is being promoted.
     """
     chosen = []
     for _, of_path in groupby(uses, key=lambda use: use.route.path):
@@ -76,7 +80,7 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
 
 
 def _intersect_logins(view: StoreView, routes: Sequence[Route]) -> tuple[str, ...] | None:
-    """Return the digests of the logins that every `auth` secret has, or None if no route has one."""
+    """Return the digests of the logins that are in all of the routes' `auth` secrets, or None if no route has `auth`."""
     accepted = []
     for reference in {make_auth_reference(route) for route in routes if route.auth}:
         secret = view.files.resolve_reference(reference)

@@ -1,8 +1,8 @@
 """Decides the state of each route and describes its problems. Pure.
 
-The waiting commands, `svc why`, `route ls` and `doctor` all display the results of `RouteAssessor`, so they cannot
-disagree. A route is examined in the order in which a request travels: the ingress nodes, the certificate, the other
-routes of its host, and the tasks.
+The commands that wait for routes, as well as `svc why`, `route ls` and `doctor`, all display the results of
+`RouteAssessor`, so they cannot disagree. A route is examined in the order in which a request travels: the ingress
+nodes, the certificate, the other routes of its host, and the tasks.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LISTEN_GRACE_S = 10.0
 TASK_START_GRACE_S = 60.0
 """Seconds for which a service's first tasks may be starting before its routes count as unavailable."""
 NODE_PROBLEMS_MAX = 5
-"""The maximum number of nodes that a route names for one kind of problem. `swarm doctor` names all of them."""
+"""The maximum number of nodes listed in a route's status for one kind of problem. `swarm doctor` lists all of them."""
 ROUTES_PER_SLICE = 50
 """The number of routes examined before yielding to the event loop. Examining this many takes a few milliseconds."""
 _SEVERITY_ORDER: dict[str, int] = {severity: index for index, severity in enumerate(Severity)}
@@ -57,7 +57,10 @@ class _HostFacts:
 
 
 class RouteAssessor:
-    """Assesses routes at one instant. It caches what routes share, so each report needs a new instance."""
+    """Determines the state and the problems of routes at one point in time.
+
+    An instance caches its results for nodes and hosts, so create a new one for each report.
+    """
 
     def __init__(self, view: StoreView, now: Instant, list_pending_nodes: ListPendingNodes) -> None:
         self._view = view
@@ -75,7 +78,11 @@ class RouteAssessor:
         return _limit_node_problems(self.health.problems)
 
     def assess_services(self, services: Iterable[Service]) -> Slices[list[RouteStatus]]:
-        """Return the routes of the services, sorted by host and path. Routes that are removed meanwhile may be omitted."""
+        """Return the status of each route of the services, sorted by host and path.
+
+        The generator yields periodically so that the event loop can run. Routes that are removed meanwhile may be
+        omitted.
+        """
         statuses: list[RouteStatus] = []
         for service in tuple(services):
             task_problems: dict[int, list[RouteProblem]] = {0: []}  # by hidden port; a redirect needs no task
@@ -159,7 +166,7 @@ class RouteAssessor:
 
     # --- tasks -----------------------------------------------------------------------------------------------------
     def _check_tasks(self, service: Service, route: Route) -> Iterator[RouteProblem]:
-        """Yield the problems of the tasks behind the route's hidden port."""
+        """Yield a problem if no running task serves the route, or if some tasks accept no connections on its target port."""
         serving = 0
         closed: list[tuple[Task, int]] = []
         for task, node, port in self._iter_serving_tasks(service, route):
@@ -191,9 +198,10 @@ class RouteAssessor:
             yield RouteProblem(ProblemKind.HIDDEN_PORT_REFUSED, severity, text, name)
 
     def _iter_serving_tasks(self, service: Service, route: Route) -> Iterator[tuple[Task, Node, int]]:
-        """Yield each running task behind the route's hidden port, with its node and the port that it should listen on.
+        """Yield (task, node, target port) for each running task to which the route's hidden port forwards requests.
 
-        A task serves the hidden ports of its own revision, so an older task may have another port or none.
+        A task serves the hidden ports of its own revision. A task of an older revision may therefore have a different
+        target port than the route, or may not serve the route at all.
         """
         ports: dict[RevisionNumber, int] = {}
         for task in self._view.tasks_of_service(service.id):
@@ -270,7 +278,7 @@ def _check_role(service: Service, route: Route, primary: RouteUse, canary: Route
 
 
 def _limit_node_problems(problems: Iterable[RouteProblem]) -> list[RouteProblem]:
-    """Keep `NODE_PROBLEMS_MAX` problems of each kind, and replace the others with their number."""
+    """Return the first `NODE_PROBLEMS_MAX` problems of each kind, followed by one problem that says how many were omitted."""
     by_kind: dict[str, list[RouteProblem]] = {}
     for problem in problems:
         by_kind.setdefault(problem.kind, []).append(problem)

@@ -92,8 +92,8 @@ class TrafficWindow:
         for id, counters in counters_by_node.items():
             current = _sum_by_route(counters)
             if id in self._latest:
-                # A node also reports nothing if it fails to read its proxy. With that as the baseline, all of the proxy's
-                # past requests would count as new in the next sample.
+                # A node also reports no counters if it fails to read them from its proxy. Skip such a sample. If it
+                # became the baseline, all of the proxy's past requests would count as new in the next sample.
                 if not current and self._latest[id][1]:
                     continue
                 increases += _compute_increases(self._latest[id][1], current)

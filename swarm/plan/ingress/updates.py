@@ -1,7 +1,7 @@
-"""Defines the updates that the leader sends to an ingress node, and the node's table of them. Pure.
+"""Defines the updates that the leader sends to an ingress node, and the table in which the node applies them. Pure.
 
-A change of many hosts is split into pages. The node collects the pages and uses none of them until the last one has
-arrived, so that its proxy never serves a partial state.
+A change to many hosts is split into several messages, called pages. The node collects the pages and applies none of
+them until the last one has arrived, so that its proxy never serves a partial state.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, ServerCert
 
 @frozen(weakref_slot=False)
 class RoutedHost:
-    """A site and the certificate with which it is served, if it has one. Several hosts may share a wildcard."""
+    """A host's routes and access rules (`site`), and its certificate, if any. Several hosts may share a wildcard
+    certificate.
+    """
 
     site: Site
     certificate: ServerCertificate | None = None
@@ -21,10 +23,12 @@ class RoutedHost:
 
 @frozen
 class IngressCheckpoint:
-    """The end of a series of pages. The node has the leader's complete state once it has applied these pages."""
+    """The marker on the last page of a series of updates. After applying the series, the node has the leader's full state."""
 
     sequence: int
-    """The number of the leader's latest change, which the node confirms. Each leader counts from 1."""
+    """The sequence number of the leader's latest change. The node sends it back to confirm that it has applied the
+    change. Each new leader counts from 1.
+    """
     digest: bytes = field(repr=False)
     """A digest of all hosts, which the node sends when it resubscribes. If the digest is still current, the leader does
     not resend the hosts.
@@ -41,11 +45,11 @@ class IngressUpdate:
     hosts: tuple[RoutedHost, ...] = field(default=(), repr=False)
     removed: tuple[str, ...] = ()
     checkpoint: IngressCheckpoint | None = None
-    """The checkpoint that this page reaches, or None if more pages follow."""
+    """The checkpoint if this is the last page of its series, or None if more pages follow."""
 
 
 class IngressTable:
-    """A node's copy of the routed hosts."""
+    """An ingress node's copy of the configuration of all routed hosts, assembled from the leader's updates."""
 
     def __init__(self) -> None:
         self.state: ProxyState | None = None
@@ -53,12 +57,12 @@ class IngressTable:
         self.digest = b""
         """The digest at the last checkpoint."""
         self.hidden_ports: frozenset[int] = frozenset()
-        """The hidden ports to which `state` routes."""
+        """The hidden ports (routing mesh ports) to which the routes in `state` forward requests."""
         self._hosts: dict[str, RoutedHost] = {}
         self._pages: list[IngressUpdate] = []
 
     def discard_pages(self) -> None:
-        """Drop the pages since the last checkpoint, because their stream has ended or starts over."""
+        """Drop the pages received since the last checkpoint. Call this when the stream of updates ends or starts over."""
         self._pages.clear()
 
     def add_page(self, update: IngressUpdate) -> None:

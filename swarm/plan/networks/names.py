@@ -138,8 +138,8 @@ class NetworkPeer:
     keys: tuple[TunnelKey, ...] = ()
     """The node's tunnel keys, oldest first. Empty if it does not support encryption."""
     is_relay: bool = False
-    """True if the node cannot join the routing mesh, so that its relay reaches hidden ports at the other nodes' host
-    addresses. Set only for the routing mesh.
+    """True if the node cannot join the routing mesh and forwards connections with a userspace relay instead. The relay
+    reaches the hidden ports of routes at the other nodes' host addresses. Set only for the routing mesh.
     """
 
 

@@ -45,7 +45,9 @@ class PortPublisher:
     listens_on_node: bool = False
     """True if the service's tasks bind their target ports on their node's own addresses."""
     hidden: tuple[PortMapping, ...] = ()
-    """The hidden ports of the service's routes. They are not in `ways`, because an older node would publish them."""
+    """The hidden ports of the service's routes, which only the ingress proxies may reach. They are kept separate from
+    the published ports in `ways`, because a node with an older version would open them to all clients.
+    """
 
     @property
     def mappings(self) -> tuple[PortMapping, ...]:
@@ -68,7 +70,9 @@ class Backend:
     """
     ways: tuple[PortMapping, ...] = ()
     hidden: tuple[PortMapping, ...] = ()
-    """The hidden ports that the task serves. They are not in `ways`, because an older node would publish them."""
+    """The hidden ports that the task serves, which only the ingress proxies may reach. They are kept separate from the
+    published ports in `ways`, because a node with an older version would open them to all clients.
+    """
 
     @property
     def mappings(self) -> tuple[PortMapping, ...]:
@@ -120,9 +124,11 @@ class MeshTable:
         return self._by_port.keys()
 
     def is_hidden(self, port: PortKey) -> bool:
-        """Return True if the port is the hidden port of a route.
+        """Return True if the port is the hidden port of a route, which only the ingress proxies may reach.
 
-        A service's entry overrides the entries of old tasks. If two services claim the number, it is a published port.
+        The entries of services decide. The entries of tasks, which may belong to older revisions, count only if no
+        service has the port. If one service publishes the port and another uses it as a hidden port, it counts as
+        published.
         """
         lines = self._by_port.get(port, {}).values()
         deciding = [line for line in lines if isinstance(line, PortPublisher)] or lines
@@ -149,8 +155,8 @@ class MeshTable:
         others.
 
         During an update, old tasks may still have a port that their service no longer publishes. Once another service
-        publishes that port, only the new service's tasks are returned. A task that has the number as a hidden
-        port is never behind a published port.
+        publishes that port, only the new service's tasks are returned. If the port is published, tasks that use the
+        same number as the hidden port of a route are excluded, and vice versa.
         """
         is_hidden = self.is_hidden(port)
         lines = {id: line for id, line in self._by_port.get(port, {}).items() if _hides_port(line, port) is is_hidden}
@@ -172,7 +178,7 @@ class MeshTable:
         return {peer.number: peer.address for peer in self.peers.values() if peer.number and peer.address}
 
     def list_relay_nodes(self) -> list[NodeNumber]:
-        """Return the numbers of the nodes that serve ports through the relay."""
+        """Return the numbers of the nodes that cannot join the routing mesh and use a userspace relay instead."""
         return [peer.number for peer in self.peers.values() if peer.is_relay]
 
     def apply_change(self, change: MeshChange) -> set[PortKey]:

@@ -13,12 +13,14 @@ from swarm.model.ids import NodeNumber
 from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
 HIDDEN_PROTOCOL = "hidden"
-"""The name that replaces `tcp` in the key of a hidden port, which the relay serves only to its own node."""
+"""The protocol name that replaces `tcp` in the key of a route's hidden port. The relay accepts connections to such a
+port only from its own node.
+"""
 UNREACHABLE_REASON = (
     "a node without root and nft can reach the tasks only over IPv4 and with no router in between; run it as root, or "
     "exclude it with --ingress-constraint"
 )
-"""The reason why a relay does not serve a hidden port when it can reach none of the nodes that run its tasks."""
+"""The error that a node reports for a hidden port if its relay cannot reach any node that runs the port's tasks."""
 
 
 def compute_relay_targets(

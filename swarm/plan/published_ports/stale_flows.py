@@ -32,8 +32,10 @@ class FlowTarget:
     is_unanswered: bool = False
     """True to match only TCP connections that have not received a reply yet."""
     tcp_port: int = 0
-    """The port of the unanswered TCP connections to match, or 0 for all ports. The port matters because all services on
-    another node share that node's address, and their newest connections are unanswered too.
+    """The port of the unanswered TCP connections to match, or 0 for all ports.
+
+    All services on another node share that node's address. Matching by address alone would therefore also delete
+    connections to other services that were just opened and have not received a reply yet.
     """
 
 

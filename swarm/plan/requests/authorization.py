@@ -46,9 +46,10 @@ def find_author(view: StoreView, author: NodeId) -> User | None:
 def authorize_changes(
     view: StoreView, transaction: Transaction, author: NodeId, departing_routes: DepartingRoutes = ()
 ) -> Transaction:
-    """Return the transaction with confinement set on each new revision, and with its routes admitted.
+    """Return the transaction with confinement set on each new revision, after `admit_routes` has checked its routes.
 
-    Raises DENIED if the author may not commit it, and EXISTS if its routes conflict with those of another service.
+    `departing_routes` holds the routes that the same stack release removes, which cause no conflicts. Raises DENIED if
+    the author may not commit the transaction, and EXISTS if its routes conflict with those of another service.
     """
     user = find_author(view, author)
     revisions = [

@@ -1,4 +1,5 @@
-"""Passes a host's `auth` and `allow` rules on to the services that remain when another service leaves it. Pure.
+"""Copies a host's `auth` and `allow` rules to its remaining services when the service that set them stops routing it.
+Pure.
 
 See `plan/ingress/protection.py` for the reason.
 """
@@ -27,12 +28,15 @@ from swarm.plan.services.revise import revise_service
 def pass_on_access_rules(
     view: StoreView, transaction: Transaction, author: str, now: Instant, declared: Iterable[ServiceSpec] = ()
 ) -> tuple[Transaction, list[str]]:
-    """Return the transaction with a new revision of each service that inherits a rule, and warnings about the rules
-    that no service inherits.
+    """Extend the transaction so that a host keeps its `auth` and `allow` rules when the service that set them stops
+    routing it.
+
+    Return the transaction with a new revision of each remaining service that inherits a rule, and warnings about the
+    rules that no service inherits.
 
     Call this after `authorize_changes`. The author needs no permission to change the inheriting services, because their
-    clients notice no change. `declared` holds the specs of a release. A service whose declared spec routes the host
-    without a rule does not inherit that rule.
+    clients notice no change. `declared` holds the specs of a stack release. A service whose declared spec routes the
+    host without a rule does not inherit that rule.
     """
     route_changes = [*_iter_route_changes(view, transaction)]
     abandoned = [rule for change in route_changes for rule in find_lost_rules(view, *change) if rule.is_abandoned]
@@ -57,8 +61,9 @@ def pass_on_access_rules(
         # The rollback target stays the same, so that `svc rollback` does not undo the inheritance.
         spec = add_rules(service.spec, rules)
         changes += revise_service(view, service, spec, now, author=author, note=note, keeps_previous=True)
-    # If two holders of a rule left concurrently, each would rely on the other. An unchanged update of the remaining
-    # holder makes the store refuse the later request, which is then decided again.
+    # If two services that set the same rule dropped it concurrently, each request would assume that the other service
+    # still protects the host. A no-op update of the service that keeps the rule makes the two transactions conflict, so
+    # the store refuses the later one and the leader evaluates that request again.
     unchanged = holders - inherited.keys() - {service.id for service, _ in route_changes}
     changes += map(Update, filter(None, map(view.service, sorted(unchanged))))
     return (*transaction, *changes), describe_lost_rules(ended)
@@ -68,7 +73,7 @@ def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
     """Return warnings about the other services that would be covered by an `auth` or `allow` rule of `spec`, or that
     would inherit a rule from a host that `spec` no longer routes.
 
-    A release needs no such warnings, because it gives every service the rules that its file declares.
+    A stack release needs no such warnings, because it gives every service the rules that the Compose file declares.
     """
     stored = view.get_service_by_name(spec.name)
     warnings = [
@@ -100,7 +105,7 @@ def _iter_route_changes(view: StoreView, transaction: Transaction) -> Iterator[t
 
 
 def _list_declared_without_rules(specs: Iterable[ServiceSpec]) -> set[tuple[str, str, str]]:
-    """Return the service name, host and key of each rule that these specs omit on a host that they route."""
+    """Return (service name, host, "auth" or "allow") for each host that one of the specs routes without setting that rule."""
     rules = [
         ((spec.name, route.host, key), bool(getattr(route, key)))
         for spec in specs

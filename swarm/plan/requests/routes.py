@@ -1,4 +1,4 @@
-"""Admits the routes of a service's new revision, and warns about surprising ones. Pure.
+"""Checks the routes of a service's new revision for host ownership, conflicts and limits, and builds warnings. Pure.
 
 `authorize_changes` calls `admit_routes` for every write, dry run and release step. The only other source of changed
 routes is an automatic rollback, which applies the same rules through `plan/ingress/rollback.py`.
@@ -40,7 +40,7 @@ HOSTS_MAX = 20_000
 """The maximum number of routed hosts in a cluster. Every ingress node keeps each of them, and its certificate, in memory."""
 HOSTS_PER_DEPLOYER_MAX = HOSTS_MAX // 4
 HIDDEN_PORTS_PER_DEPLOYER_MAX = HIDDEN_PORT_COUNT // 4
-"""The limits for the stacks of one deployer, which leave enough for everybody else."""
+"""The maximum numbers of hosts and hidden ports for all stacks of one deployer, so that one user cannot exhaust them."""
 WARNINGS_MAX = 10
 """The maximum number of warnings about the routes of one service."""
 
@@ -48,9 +48,12 @@ WARNINGS_MAX = 10
 def admit_routes(
     view: StoreView, transaction: Transaction, user: User | None, departing: DepartingRoutes = ()
 ) -> Transaction:
-    """Check the routes of the transaction's new revisions, and return it with the services' claims recorded.
+    """Check the routes of the services that the transaction creates or updates, and return the transaction as completed
+    by `record_route_claims`.
 
-    `user` is None for an operator on a node. Raises DENIED for a host of another stack, and EXISTS for a conflict.
+    `user` is None for an operator on a node. Raises DENIED if a deployer routes another stack's host or exceeds a
+    per-user limit, EXISTS if a route or port conflicts with another, and PRECONDITION if the cluster would route too
+    many hosts.
     """
     deployer = None if user is None or user.access is UserRole.ADMIN else user
     for change in transaction:
@@ -69,7 +72,7 @@ def _check_routes(view: StoreView, service: Service, deployer: User | None, depa
         return
     hosts = list_claimed_hosts(old_spec, service.spec)
     ownership = HostOwnership(view, service, None if deployer is None else partial(owns_name, deployer))
-    # Ownership comes first, so that a deployer learns nothing about the paths of another stack's host.
+    # Check ownership before conflicts, so that a deployer learns nothing about the paths of another stack's host.
     for host in hosts if deployer is not None else ():
         _authorize_host(view, ownership, host)
     for conflict in find_conflicts(view, service, departing):
@@ -89,7 +92,8 @@ def _authorize_host(view: StoreView, ownership: HostOwnership, host: str) -> Non
     if hold := ownership.find_foreign_hold(host):
         hint = "choose another host, or ask an admin to make this change; only admins may share a host between stacks"
         raise SwarmError(ErrorCode.DENIED, describe_foreign_hold(host, hold), {"hint": hint})
-    # Such a route would at once serve, and reserve, every unrouted host for which an admin has obtained a certificate.
+    # With a wildcard route, a deployer would immediately serve and reserve every unrouted host that the admin's
+    # wildcard certificate covers.
     if host.startswith("*.") and view.certificates.find_custom(host) is not None and not ownership.is_held(host):
         text = f"only an admin may route {host}, because an admin has set its certificate"
         hint = "route single hosts instead, or ask an admin to add the route; you may then keep it in later deploys"
@@ -125,7 +129,7 @@ def _check_hidden_port_limit(view: StoreView, service: Service, deployer: User) 
     count = sum(port.published not in used for port in list_hidden_ports(service.spec))
     if not count or len(used) + count <= HIDDEN_PORTS_PER_DEPLOYER_MAX:
         return
-    # Earlier revisions and removed services count too, because their numbers are not free yet.
+    # Earlier revisions and removed services count too, because their hidden ports are not free yet.
     owners = [*filter(None, map(view.routes.get_hidden_port_owner, used))]
     owned = {id for id in set(owners) if owns_name(deployer, next(iter(view.revisions_of(id))).spec.name)}
     count += sum(id in owned for id in owners)
@@ -154,7 +158,11 @@ def _check_manager_ports(view: StoreView, settings: IngressSettings) -> None:
 
 # --- warnings ------------------------------------------------------------------------------------------------------
 def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return warnings about the hosts whose routes `spec` changes: rules that end, and the effects of other services."""
+    """Return up to `WARNINGS_MAX` warnings about the hosts whose routes `spec` changes.
+
+    The warnings cover removed `auth` and `allow` rules, hosts that become shared with another stack, settings that
+    differ from those of other services on the host, and canaries that would receive all requests or none.
+    """
     stored = view.get_service_by_name(spec.name)
     old_routes = () if stored is None else stored.spec.routes
     if not spec.routes and not old_routes:

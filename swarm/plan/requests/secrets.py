@@ -135,7 +135,8 @@ def build_update_reply(view: StoreView, request: UpdateFileParameters, transacti
     changed = {change.object.id for change in transaction if isinstance(change, Update)}
     users = [] if request.data is None else _find_rolling_consumers(view, request.kind, request.name)
     services = [service for service in users if service.id in changed or _is_updating(service, ACTIVE_UPDATE_STATES)]
-    # New logins do not resume a paused update, so waiting for that service would only report its earlier failure.
+    # Changing a secret that a service uses only for a route's `auth` does not resume its paused update, so waiting for
+    # that service would only report its earlier failure.
     services = [
         service
         for service in services

@@ -322,8 +322,8 @@ class ServiceContext:
             return lambda task: False
         if can_keep_tasks(old_spec, self.spec):
             return lambda task: True
-        # A task serves the hidden ports of its own revision, so the exceptions below do not apply if a hidden port was
-        # added.
+        # A task serves only the hidden ports of its own revision. If a route needs a new hidden port, the task must be
+        # replaced, and the exceptions below do not apply.
         if not set(list_hidden_ports(self.spec)).issubset(list_hidden_ports(old_spec)):
             return lambda task: False
         if (old_spec := canonicalize_for_running_tasks(old_spec)).ports == (

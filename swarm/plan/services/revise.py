@@ -1,8 +1,8 @@
 """Builds the transaction that stores a service's new spec as its next revision. Pure; used by the API and by previews.
 
-Some changes do not affect tasks (replicas, labels, update settings, hosts). They do not interrupt an update or rollback in
-progress, which keeps its failure count and its rollback target. Otherwise, scaling a service during a bad update would
-make that update the rollback target.
+Some changes do not affect tasks (replicas, labels, update settings, the hosts of routes). They do not interrupt an
+update or rollback in progress, which keeps its failure count and its rollback target. Otherwise, scaling a service
+during a bad update would make that update the rollback target.
 
 A paused update stays paused if only the replicas, labels or routes change, because scaling a failing service is not a
 request to resume the update. Any other update request resumes it, even one with an identical spec.
@@ -108,7 +108,8 @@ def _is_update_unfinished(view: StoreView, service: Service) -> bool:
         return False
     if not can_keep_tasks(evolve(before.spec, routes=service.spec.routes), service.spec):
         return True
-    # Only a routed port is new. Tasks of an even older revision may still serve it, and then no update will start.
+    # The only relevant change is a route to a port that the previous revision did not route. If the tasks belong to an
+    # even older revision that did, they need no replacement, and no update will start.
     specs = (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_live)
     return any(spec is None or not can_keep_tasks(spec, service.spec) for spec in specs)
 

@@ -48,7 +48,7 @@ class Inventory:
     unfinished: frozenset[str] = frozenset()
     """The names of the services that lack tasks or are being updated, and of the jobs that have not completed."""
     proxy_ports: tuple[int, ...] = ()
-    """The TCP ports that the proxies need while the cluster has routes."""
+    """The HTTP and HTTPS ports of the ingress proxies, which no service may use while the cluster has routes."""
 
 
 def read_inventory(

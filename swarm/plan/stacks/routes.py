@@ -1,7 +1,8 @@
 """Keeps a stack's hosts served and protected while a release changes its services one at a time. Pure.
 
-A route that moves from one service to another exists twice for a while. The new service adds it first, ranked behind
-the old one. Once the new service has converged, the old one drops the route, and the requests switch over.
+A route that moves from one service to another exists in both for a while. The new service adds the route first, with
+lower precedence than the old service (see `Service.route_ranks`). Once the new service has converged, the old one drops
+the route, and the requests switch over.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
 def list_departing_routes(
     view: StoreView, steps: Iterable[ReleaseStep], declaration: StackDeclaration
 ) -> set[tuple[ServiceId, str]]:
-    """Return the service and key of each stored route that these steps remove."""
+    """Return a (service ID, `make_route_key`) pair for each stored route that these release steps remove."""
     specs = {spec.name: spec for spec in declaration.services}
     departing = set()
     for step in steps:
@@ -59,9 +60,11 @@ def list_departing_routes(
 def order_route_moves(
     steps: Sequence[ReleaseStep], declared: Mapping[str, ServiceSpec], stored: Mapping[str, ServiceSpec]
 ) -> tuple[ReleaseStep, ...]:
-    """Return the steps such that a service drops a route only after the service that takes it over has converged.
+    """Return the steps with added dependencies, so that a service drops a route only after the service that takes it
+    over has converged.
 
-    Services that exchange routes, or whose start order requires the opposite, do not wait for each other.
+    `declared` and `stored` map service names to their new and current specs. A dependency is omitted if it would form a
+    cycle, as when two services swap routes or their start order requires the opposite.
     """
     changes = {
         index: (_list_keys(stored.get(step.name)), _list_keys(declared.get(step.name)))

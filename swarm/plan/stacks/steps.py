@@ -98,8 +98,9 @@ def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
 
 def _list_released_ports(spec: ServiceSpec, inventory: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
     """Return the protocol and number of each port that may become available to others when this service is removed."""
-    # The proxies' ports are freed in two cases: the service occupies them and the new stack has routes, or the service
-    # has routes and the new stack has none.
+    # Removing the service frees the ingress proxies' ports in two cases. If the new stack has routes and the service
+    # occupies those ports, the proxies can then use them. If the service has routes and the new stack has none, other
+    # services may then be able to publish them.
     freed = list_occupied_tcp_ports(spec) if do_routes_remain else inventory.proxy_ports if spec.routes else ()
     for_proxies = [number for number in inventory.proxy_ports if number in freed]
     return [*_list_port_keys(spec), *((PortProtocol.TCP.value, number) for number in for_proxies)]

@@ -83,7 +83,9 @@ class WhatIfResult:
     finishing: int = 0
     """The number of job tasks that run to completion on a drained node."""
     lost_proxies: tuple[str, ...] = ()
-    """The names of the lost nodes that serve routes. A drained node keeps serving them."""
+    """The names of the ingress nodes that serve routes now and are lost in the scenario. Drained nodes are not listed,
+    because they keep serving routes.
+    """
     proxies_left: int = 0
     """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
 
