@@ -217,7 +217,9 @@ class NodePorts(Protocol):
         ...
 
     def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
-        """Return True if an earlier daemon of this node has left an HTTP proxy or its files."""
+        """Return True if an earlier daemon of this node has left an HTTP proxy running, or has left the proxy's files
+        behind.
+        """
         ...
 
     def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
@@ -403,7 +405,9 @@ class ManagerContext:
     usages: UsageTracker = field(factory=UsageTracker)
     """The resource usage of tasks, collected while this manager is the leader."""
     ingress: IngressDirectory = field(factory=IngressDirectory)
-    """The routed hosts and the progress of each ingress node, tracked while this manager is the leader."""
+    """The routed hosts to send to the ingress nodes, and the changes that each node has confirmed. They are tracked
+    only while this manager is the leader.
+    """
 
     @property
     def clock(self) -> Clock:

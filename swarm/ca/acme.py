@@ -40,7 +40,8 @@ def compute_thumbprint(key_pem: str) -> str:
 def sign_request(key_pem: str, account_url: str, url: str, nonce: str, payload: Mapping[str, object] | None) -> bytes:
     """Return the body of an ACME request, which is a JSON Web Signature (RFC 8555, section 6.2).
 
-    Without `account_url`, the request carries the public key instead. A `payload` of None reads the resource.
+    If `account_url` is empty, the request identifies its signer by the public key instead. If `payload` is None, the
+    request is a POST-as-GET, which only reads the resource.
     """
     key = load_key(key_pem.encode())
     signer = {"kid": account_url} if account_url else {"jwk": _build_jwk(key)}
@@ -63,7 +64,9 @@ def create_host_csr(key_pem: str, host: str) -> str:
 
 
 def compute_certificate_id(chain: str) -> str:
-    """Return the leaf's identifier for renewal information (RFC 9773, section 4.1), or an empty string if it has none."""
+    """Return the ID under which the CA provides renewal information for the first certificate of a PEM chain (RFC 9773,
+    section 4.1). Return an empty string if that certificate has no authority key identifier.
+    """
     leaf = x509.load_pem_x509_certificate(chain.encode())
     try:
         key_id = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier

@@ -73,7 +73,7 @@ def _read_pem(option: str, source: str) -> bytes:
     try:
         return read_at_most(source, SECRET_BYTES_MAX)
     except (OSError, ValueError) as error:
-        # A key that was passed instead of its file name must not end up in a job's log.
+        # If the user passed PEM text instead of a file name, do not print it: a private key could end up in a log.
         name = "its value, which must be a file name" if "-----" in source else source
         exit_with_usage_error(f"{option}: cannot read {name}: {describe_read_error(error)}")
 

@@ -1,7 +1,8 @@
 """Implements a client for ACME (RFC 8555) with HTTP-01 challenges and renewal information (RFC 9773).
 
-The client keeps only caches: the directory and unused nonces. An order can be continued by any client that has the
-account, the order's URL and the certificate's key. Nothing in a response is trusted to have the expected type or size.
+The client's only state is a cache of unused nonces and of the ACME directory, which lists the CA's URLs. An order can
+therefore be continued by any client that has the account, the order's URL and the certificate's key. Nothing in a
+response is trusted to have the expected type or size.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from swarm.ports.network.internet import Internet, InternetError, InternetReques
 REQUEST_TIMEOUT_S = 15.0
 BAD_NONCE_ATTEMPTS_MAX = 20
 NOT_FOUND_ATTEMPTS_MAX, NOT_FOUND_DELAY_S = 5, 1.0
-"""The number of requests that may get status 404, and the delay between them. Let's Encrypt reads from database
-replicas, which may not have a new order, authorization or certificate yet.
+"""The maximum number of attempts for a request that gets status 404, and the delay between attempts in seconds. Let's
+Encrypt reads from database replicas, which may not have a new order, authorization or certificate yet.
 """
 NONCES_MAX = 16
 URL_LENGTH_MAX = 1024
@@ -49,7 +50,7 @@ class AcmeDirectory:
     renewal_info: str = ""
     terms: str = ""
     caa_identity: str = ""
-    """The name by which a CAA record permits this CA."""
+    """The domain name that a DNS CAA record must contain to allow this CA to issue certificates."""
 
 
 class AcmeClient:
@@ -58,7 +59,10 @@ class AcmeClient:
     def __init__(
         self, internet: Internet, directory_url: str, roots: str, on_date: Callable[[float | None], None]
     ) -> None:
-        """`on_date` is called for each response, with the time in its Date header."""
+        """Create a client. `roots` holds the PEM certificates with which to verify the CA's server, or is empty for the
+        host's trust store. `on_date` is called for each response, with the Unix time in its Date header, or with None
+        if that header is missing or invalid.
+        """
         self.directory_url = directory_url
         self.roots = roots
         self.directory: AcmeDirectory | None = None
@@ -93,7 +97,9 @@ class AcmeClient:
         return _require_url(response.headers.get("location"), "the account")
 
     async def create_order(self, account: AcmeAccount, host: str, replaces: str = "") -> str:
-        """Order a certificate for the host, and return the order's URL. `replaces` is the ID of its predecessor."""
+        """Order a certificate for the host, and return the order's URL. For a renewal, `replaces` is the old
+        certificate's ID from `compute_certificate_id`.
+        """
         directory = await self.fetch_directory()
         payload: dict[str, object] = {"identifiers": [{"type": "dns", "value": host}]}
         response = None
@@ -137,8 +143,9 @@ class AcmeClient:
     async def _answer_challenge(
         self, account: AcmeAccount, order: Mapping[str, Any], *, is_pending: bool
     ) -> InternetResponse:
-        """Ask the CA to validate the order's host, unless validation has already begun. Raise the error of a failed
-        validation.
+        """Ask the CA to validate the order's HTTP-01 challenge, unless validation has already begun. Return the
+        response that describes the order's authorization. Raise `AcmeError` with the CA's reason if validation has
+        failed.
         """
         url = _require_url(next(iter(_get_list(order, "authorizations")), None), "the order's authorization")
         response = await self._post(account.key, account.url, url)
@@ -274,7 +281,9 @@ def _parse_http_date(text: str) -> float | None:
 
 
 def _parse_retry_after_s(response: InternetResponse) -> float:
-    """Return the delay in a Retry-After header, or 0. A date is compared with the CA's own clock."""
+    """Return the delay in the Retry-After header in seconds, or 0 if there is none. If the header holds a date, the
+    delay is measured from the response's Date header, so that the local clock does not matter.
+    """
     text = response.headers.get("retry-after", "")
     if text.isascii() and text.isdigit():
         return float(text[:12])

@@ -74,7 +74,9 @@ async def _send_request(request: InternetRequest) -> InternetResponse:
 
 @lru_cache(maxsize=4)
 def _make_context(roots: str, verifies: bool, period: float) -> ssl.SSLContext:
-    """Return a client context. `period` is only part of the cache's key."""
+    """Return a cached TLS client context. `period` is used only as part of the cache key: the caller changes it every
+    `TRUST_STORE_TTL_S` seconds, so that the trusted CAs are reloaded.
+    """
     if verifies:
         return ssl.create_default_context(cadata=roots) if roots else create_verifying_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

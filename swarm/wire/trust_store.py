@@ -1,6 +1,7 @@
 """Loads the host's trusted CAs, with which servers outside the cluster are verified.
 
-The OpenSSL of the packaged Python looks in /usr/lib/ssl, which only Debian and its derivatives have.
+The OpenSSL library of the Python that is packaged with swarm looks for CAs in /usr/lib/ssl, which exists only on Debian
+and its derivatives. If OpenSSL finds no CA file, this module therefore tries the paths that common distributions use.
 """
 
 from __future__ import annotations

@@ -222,7 +222,7 @@ class Agent(TaskAccessHandlers):
             log.info("no session with a dispatcher: %s", message.why)
         self._waiting = message.why
         self._refused = message.why if message.denied else self._refused
-        # The text is compared because a closed connection has a reason but no error code.
+        # Recognize a removed node by the error's text, because a closed connection has a reason but no error code.
         if NODE_REMOVED_MESSAGE in message.why or NOT_A_MEMBER_MESSAGE in message.why:
             await self._node.tell(NodeRemoved())
         if message.is_copy:

@@ -48,7 +48,9 @@ class AgentConfig:
     start_gate: StartGate | None = None
     """The gate that a task must pass before it starts using its volumes, or None on a node that cannot scan local volumes."""
     hidden_ports: HiddenPortStatus = field(factory=HiddenPortStatus, kw_only=True)
-    """The status of the routes' hidden ports, which the routing mesh writes and the node's `proxy` actor reads."""
+    """The status of the hidden ports, which are the routing mesh ports through which the proxy reaches routed services.
+    The `mesh` actor writes the status, and the node's `proxy` actor reads it.
+    """
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

@@ -13,7 +13,9 @@ from swarm.wire.messages import certificates as api
 
 
 class CertificateApi(OperatorApiActor):
-    """The `certificates` actor. It only changes the store; the issuer reacts to the changes."""
+    """The `certificates` actor. It only reads and changes the store. `CertificateIssuer` watches the store and places
+    the orders.
+    """
 
     @handles(api.ListCertificates)
     def list_certificates(self, request: api.ListCertificates, turn: Turn[tuple[api.CertificateView, ...]]) -> None:
@@ -21,7 +23,8 @@ class CertificateApi(OperatorApiActor):
             records = (
                 filter(None, map(view.certificates.get, request.hosts)) if request.hosts else view.certificates.all()
             )
-            # The record of a host under a custom wildcard may hold nothing but a redirect loop.
+            # Omit records without a certificate if a custom certificate covers the host. Such a record may exist only
+            # to report a redirect loop.
             listed = [each for each in records if each.chain or view.certificates.find_custom(each.host) is None]
             return tuple([_build_view(view, record) for record in sorted(listed, key=lambda record: record.host)])
 

@@ -1,7 +1,8 @@
-"""Corrects the leader's wall clock with the Date header of the CA's responses.
+"""Estimates the CA's current time from the Date header of its responses.
 
-Lifetimes and rate limits run on the CA's clock. A leader whose clock had jumped ahead would otherwise treat every
-certificate as expired and every rate limit bucket as full, and would use up a week's limit in a minute.
+Certificate lifetimes and rate limits are measured on the CA's clock. A leader that relied on its own clock after a
+forward jump would treat every certificate as expired and every rate limit as reset, and would use up a week's quota of
+certificates in a minute.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from swarm.model.ids import Instant
 from swarm.ports.clock import Clock
 
 SKEW_TOLERANCE_S = 60.0
-"""The difference between two clocks that is ignored. It covers the header's resolution and the time in transit."""
+"""The difference, in seconds, below which two clocks are treated as equal. It allows for the Date header's resolution
+and for network delay.
+"""
 SKEW_S_MAX = 2 * 365 * 86_400.0
-"""The largest plausible difference between the two clocks. A host whose clock was further off would reject the CA's TLS
-certificate.
+"""The largest plausible difference, in seconds, between the host's clock and the CA's. A Date header that differs by
+more is ignored: if the host's clock were that far off, the host would have rejected the CA's TLS certificate.
 """
 
 

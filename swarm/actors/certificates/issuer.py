@@ -1,11 +1,13 @@
-"""Implements the leader's `certificate-issuer` actor, which runs each host's next step when it is due.
+"""Implements the leader's `certificate-issuer` actor, which schedules the work of obtaining and renewing certificates.
 
-The hosts wait in a heap, ordered by the time of their next step. A change in the store wakes only the hosts that it
-affects, so the cost depends on the number of steps that are due, not on the number of hosts. A host never has two jobs
-at once.
+The work for each host name is a series of steps, such as checking the host's addresses or continuing an ACME order.
+Each step runs in a background job, and a host never has two jobs at once. The hosts wait in a heap, ordered by the time
+of their next step. A change in the store wakes only the hosts that it affects, so the cost depends on the number of
+steps that are due, not on the number of hosts.
 
-Hosts that only repeat a failed check have a heap of their own, and get at most half of the jobs. A deployer can route
-thousands of names that never answer, and their timeouts must not delay the other hosts.
+Hosts that have no certificate and are only repeating a failed address check wait in a second heap, and get at most half
+of the jobs. A deployer can route thousands of host names that never respond, and their timeouts must not delay the
+other hosts.
 """
 
 from __future__ import annotations
@@ -36,12 +38,16 @@ STORE_WATCH_WINDOW = 256
 JOBS_MAX = 64
 """The maximum number of hosts whose steps run at once. Most of a step is spent waiting for a host that does not answer."""
 SLEEP_S_MAX = 6 * 3600.0
-"""The longest time for which a host sleeps. Sleeps use the monotonic clock, which stops while the machine is suspended."""
+"""The maximum delay, in seconds, between two steps of a host. Delays are measured on the monotonic clock, which stops
+while the machine is suspended, so a longer delay could end much too late.
+"""
 STORE_RETRY_DELAY_S, STORE_RETRY_DELAY_S_MAX = 2.0, 60.0
 STORE_FAILURES_BEFORE_WARNING = 5
 """The number of consecutive failed writes at which a warning is logged. A few are normal during an election."""
 STARTUP_SPREAD_S = 600.0
-"""Seconds over which a new leader spreads its first periodic requests for the hosts that have a certificate."""
+"""The maximum period, in seconds, over which a new leader randomly spreads the first renewal window requests and
+redirect loop probes, so that they do not start for all hosts at once.
+"""
 CLEANUP_INTERVAL_S = 3600.0
 
 
@@ -53,14 +59,16 @@ class CertificateIssuer(Actor):
         self._worker = CertificateWorker(ports)
         self._timers: dict[str, HostTimers] = {}
         self._due: dict[str, float] = {}
-        """The monotonic time of each waiting host's next step. A running host has an entry if it was woken meanwhile."""
+        """The monotonic time at which each waiting host's next step is due. A host whose step is running has an entry
+        only if the host was woken during that step.
+        """
         self._heap: list[tuple[float, str]] = []
         """A heap of the entries in `_due`. It also holds outdated entries, which are skipped when they are popped."""
         self._recheck_heap: list[tuple[float, str]] = []
-        """The heap for hosts that have no certificate and whose last check failed."""
+        """Like `_heap`, but for hosts that have no certificate and whose last address check failed."""
         self._running: set[str] = set()
         self._rechecking: set[str] = set()
-        """The running hosts that came from `_recheck_heap`."""
+        """The hosts in `_running` that were popped from `_recheck_heap`."""
         self._wakeup = trio.Event()
         self._is_cleaning = False
 
@@ -104,7 +112,7 @@ class CertificateIssuer(Actor):
             self._schedule(host, trio.current_time())
 
     def _schedule(self, host: str, at: float) -> None:
-        """Run the host's next step at the given time, unless it is due earlier."""
+        """Schedule the host's next step for the monotonic time `at`, unless the step is already scheduled earlier."""
         if at < self._due.get(host, inf):
             self._due[host] = at
             record = self._ports.view().certificates.get(host)
@@ -127,7 +135,9 @@ class CertificateIssuer(Actor):
                 await self._wakeup.wait()
 
     def _choose_heap(self) -> list[tuple[float, str]]:
-        """Return the heap with the earliest step for which a job is free, or an empty list."""
+        """Return the heap whose first step is due earliest, ignoring `_recheck_heap` while its hosts occupy half of the
+        jobs. Return an empty list if no step is waiting or `JOBS_MAX` steps are already running.
+        """
         if len(self._running) >= JOBS_MAX:
             return []
         heaps = (self._heap, self._recheck_heap) if len(self._rechecking) < JOBS_MAX // 2 else (self._heap,)

@@ -23,7 +23,9 @@ def make_certificate_issuer(manager: ManagerContext, term: int) -> CertificateIs
 
 
 async def _wait_for_proxies(manager: ManagerContext, host: str) -> str:
-    """Wait until the ingress nodes serve the host. Return the reason why they do not, or an empty string."""
+    """Wait up to `PROXY_WAIT_S` seconds for the ingress nodes to serve the host. Return an empty string on success, or
+    an error message if some nodes are still behind or no node has a working proxy.
+    """
     if pending := await wait_for_proxies(manager, host, PROXY_WAIT_S):
         names = format_list(sorted(node.description.hostname or node.id for node in pending))
         return f"the route of {host} has not reached {names} yet: run swarm doctor"

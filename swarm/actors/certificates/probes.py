@@ -1,7 +1,8 @@
 """Contacts a routed host at its public addresses, as the CA and a browser would.
 
-A deployer chooses the host name. The probes therefore send only GET requests for fixed paths, to the HTTP and HTTPS
-ports of the addresses that were vetted, and follow no redirect to another host, port or path.
+Any deployer can choose the host name, and so the addresses that the leader contacts. To limit server-side request
+forgery, the probes send only GET requests for fixed paths, and only to the HTTP and HTTPS ports of addresses that have
+passed the address filters. The only redirect that they follow is from HTTP to HTTPS for the same host and path.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from swarm.ports.network.internet import Internet, InternetError, InternetReques
 LOOKUP_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 5.0
 REDIRECT_PROBE_TIMEOUT_S = 2.0
-"""The timeout of the redirect loop probe, in seconds. It is short because the first order waits for the result."""
+"""The timeout of the redirect loop probe, in seconds. It is short because a host's certificate is not ordered until the
+probe has finished.
+"""
 ANSWER_BYTES_MAX = 256
 REDIRECT_PROBE_PATH = "/.well-known/swarm-redirect-check"
 
@@ -41,10 +44,11 @@ async def resolve_host(internet: Internet, host: str) -> list[str]:
 async def probe_challenge(
     internet: Internet, host: str, addresses: Collection[str], http_port: int, token: str, thumbprint: str
 ) -> list[ProbeResult]:
-    """Fetch a challenge from all addresses at once, and return the results in the order of `addresses`.
+    """Request an HTTP-01 challenge response from all addresses concurrently, and return one result for each address, in
+    the order of `addresses`.
 
-    The CA connects to port 80. If the proxies listen on another port, an answer there counts too: a router may forward
-    port 80 only for clients outside, and a private CA may use the other port.
+    The CA connects to port 80. If `http_port` is another port, a correct response on that port also counts as success:
+    a router may forward port 80 only for external clients, and a private CA may connect to `http_port`.
     """
     results = {address: ProbeResult(address, ProbeOutcome.NO_RESPONSE) for address in addresses}
 
@@ -76,7 +80,7 @@ async def _fetch_challenge(
     path = CHALLENGE_PATH + token
     try:
         response = await _get(internet, address, f"http://{host}{'' if port == 80 else f':{port}'}{path}")
-        if _redirects_to_https(response, host, path):  # a proxy in front may do this, and the CA follows
+        if _redirects_to_https(response, host, path):  # a load balancer may redirect, and the CA would follow
             response = await _get(internet, address, f"https://{host}{path}")
     except InternetError as error:
         return ProbeResult(
@@ -93,8 +97,8 @@ async def probe_redirect_loop(
 ) -> bool:
     """Return True if an HTTPS request for the host is redirected to its own URL.
 
-    That happens if a proxy in front forwards the request as plain HTTP. The request may reach the service, so it is not
-    sent to the nodes' own addresses, which have no proxy in front.
+    Such a loop occurs if a load balancer or CDN in front of the cluster forwards the request as plain HTTP. The probe
+    may reach the user's service, so it is not sent to `node_addresses`, where no load balancer is involved.
     """
     foreign = [each for each in addresses if each not in node_addresses and not is_forbidden_address(each)]
     if not foreign:

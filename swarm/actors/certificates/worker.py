@@ -1,9 +1,9 @@
-"""Carries out the steps that `plan/certificates/steps.py` decides on, for one host at a time.
+"""Runs the steps of obtaining and renewing a host's certificate. `plan/certificates/steps.py` decides which step is next.
 
-Before each request that counts against the CA's rate limits, the worker commits its state under the leader's term. It
-commits the account's key before registering the account, an order's key and rate limit tokens before placing the order,
-and the order's URL before requesting validation. A deposed leader therefore cannot start any of these requests, and the
-next leader can continue from the store.
+Before each request that counts against the CA's rate limits, the worker commits its state to the store, in a write that
+succeeds only in the leader's Raft term. It commits the account's key before registering the account, an order's key and
+rate limit tokens before placing the order, and the order's URL before requesting validation. A deposed leader therefore
+cannot start any of these requests, and the next leader can continue from the store.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ REDIRECT_CHECK_INTERVAL_S = 3600.0
 SYNCHRONIZE_RETRY_DELAY_S = 600.0
 TOKEN_BYTES = 32
 DELETIONS_MAX = 5000
-"""The maximum number of buckets or certificates that one transaction deletes."""
+"""The maximum number of rate limit buckets or certificates that one transaction deletes."""
 
 Decision: TypeAlias = Callable[[StoreView, Instant], Transaction]
 
@@ -65,18 +65,22 @@ class CertificatePorts:
     entropy: Entropy
     internet: Internet
     wait_for_proxies: Callable[[str], Awaitable[str]]
-    """A function that waits a bounded time for the proxies to serve a host. It returns why they do not, or ""."""
+    """A function that waits a bounded time for the proxies to serve a host. It returns an empty string if they serve
+    the host, and otherwise an error message.
+    """
 
 
 @define
 class HostTimers:
-    """The monotonic times of a host's next periodic requests. They are not stored, because they change so often."""
+    """The monotonic times of a host's next address check (`check_at`), renewal window request (`window_at`) and
+    redirect loop probe (`redirect_at`). They change too often to be written to the store.
+    """
 
     check_at: float = 0.0
     window_at: float = 0.0
     redirect_at: float = 0.0
     store_failures: int = 0
-    """The number of consecutive steps whose write has failed, which determines the delay before the next one."""
+    """The number of consecutive steps that have failed to write to the store. It determines the retry delay."""
 
 
 class CertificateWorker:
@@ -125,13 +129,16 @@ class CertificateWorker:
         return 0.0
 
     async def clean_store(self) -> None:
-        """Delete the surplus certificates of unrouted hosts, and the rate limit buckets that have refilled."""
+        """Delete the automatic certificates without a route that exceed `UNROUTED_CERTIFICATES_MAX`, and the rate limit
+        buckets that have refilled.
+        """
         await self._commit(lambda view, now: tuple(steps.list_surplus_certificates(view)[:DELETIONS_MAX]))
         if self._clock.is_synchronized or not self._view().routes.has_routes:
             await self._commit(lambda view, now: tuple(list_obsolete_buckets(view, now)[:DELETIONS_MAX]))
 
     async def _commit(self, decide: Decision) -> None:
-        # Hosts share buckets. Deciding under the lock keeps their transactions from conflicting with each other.
+        # Several hosts can use the same rate limit bucket. Building each transaction under the lock keeps their updates
+        # to that bucket from conflicting.
         async with self._commit_lock:
             if transaction := decide(self._view(), self._clock.now()):
                 request = ProposeChanges((transaction,), self._ports.term)
@@ -140,13 +147,17 @@ class CertificateWorker:
                     raise SwarmError(ErrorCode.OUT_OF_DATE, refusal.text)
 
     async def _commit_for_step(self, host: str, kind: StepKind, decide: Decision) -> None:
-        """Commit a decision unless the host has moved on to another step, for example because its route was removed."""
+        """Commit the transaction that `decide` returns, but only if the host's current step is still of type `kind`.
+        The step may have changed, for example because the host's route was removed.
+        """
         await self._commit(
             lambda view, now: decide(view, now) if steps.decide_step(view, host, now).kind is kind else ()
         )
 
     async def _commit_for_order(self, host: str, order: AcmeOrder, decide: Decision) -> None:
-        """Commit a decision unless the order has been dropped, for example because an admin has set a certificate."""
+        """Commit the transaction that `decide` returns, but only if `order` is still the host's stored order. The order
+        may have been dropped, for example because an admin has set a custom certificate.
+        """
         await self._commit(lambda view, now: decide(view, now) if self._find_order(host, order.key) else ())
 
     def _find_order(self, host: str, key: str) -> AcmeOrder | None:
@@ -178,7 +189,10 @@ class CertificateWorker:
         await self._commit(decide)
 
     async def _prepare_account(self) -> None:
-        """Store an account key, from which the proxies answer challenges, and learn the CA's time and terms of service."""
+        """Create and store the ACME account's key if there is none, because the proxies need its thumbprint to answer
+        challenges. If necessary, also fetch the CA's ACME directory to learn the CA's time and the URL of its terms of
+        service.
+        """
         client = self._get_client()
 
         def create_account(view: StoreView, now: Instant) -> Transaction:
@@ -208,7 +222,12 @@ class CertificateWorker:
                 await self._update_account(client, lambda account: evolve(account, url=url))
 
     async def _recover_account(self, client: AcmeClient, refused: AcmeAccount) -> bool:
-        """Replace an account that the CA has forgotten or deactivated. Return False if the account is still valid."""
+        """Register the key of the account `refused` again, in case the CA has forgotten the account. If the CA has
+        deactivated the account, store a new key instead.
+
+        Return True if the account was replaced, by this call or a concurrent one. Return False if the account is still
+        valid, or if the registration fails for another reason.
+        """
         async with self._account_lock:
             if self._get_account(client).url != refused.url:
                 return True  # another job has replaced it
@@ -229,15 +248,17 @@ class CertificateWorker:
         return {node.status.address for node in self._view().nodes()}
 
     def _filter_addresses(self, addresses: Sequence[str]) -> Sequence[str]:
-        """Return the addresses that the leader may contact. Private addresses, other than the nodes' own, are kept only
-        for a private CA.
+        """Return the addresses that the leader may probe. Private and loopback addresses that do not belong to a node
+        are dropped, unless the cluster uses a private CA (`--acme-root`).
         """
         if not addresses or steps.get_settings(self._view()).acme_root:
             return addresses
         return drop_private_addresses(addresses, self._list_node_addresses())
 
     async def _check_addresses(self, host: str, client: AcmeClient) -> tuple[Sequence[str], Problem | None]:
-        """Return the addresses that were checked, and the reason why the CA could probably not validate the host."""
+        """Resolve the host, and test whether its addresses answer an HTTP-01 challenge. Return the tested addresses and
+        the problem that would probably make the CA's validation fail, or None in its place if no problem was found.
+        """
         internet, http_port = self._ports.internet, steps.get_settings(self._view()).http_port
         proxy_problem = await self._ports.wait_for_proxies(host)
         resolved = await probes.resolve_host(internet, host)
@@ -300,7 +321,7 @@ class CertificateWorker:
         await self._run_order(host, client, order, timers)
 
     async def _run_order(self, host: str, client: AcmeClient, order: AcmeOrder, timers: HostTimers) -> None:
-        """Place the order unless it has a URL, complete it, and store the outcome."""
+        """Send the order to the CA if it has no URL yet, complete it, and store the certificate or the failure."""
         account = self._get_account(client)
         try:
             await self._register_account(client)
@@ -336,7 +357,9 @@ class CertificateWorker:
     def _decide_failure(
         self, host: str, client: AcmeClient, error: AcmeError, *, follows_passed_check: bool = False
     ) -> Decision:
-        """Log a failed attempt, and return the decision that stores it."""
+        """Log a failed attempt unless the same problem is already stored. Return a function for `_commit` that builds
+        the transaction to record the failure.
+        """
         caa_identity = "" if client.directory is None else client.directory.caa_identity
         problem = explain_acme_error(error, host, caa_identity, steps.get_settings(self._view()).http_port)
         if problem.text != steps.get_record(self._view(), host).problem:

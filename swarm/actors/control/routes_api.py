@@ -1,4 +1,4 @@
-"""Handles the requests about the state of routes for the `control` actor. The decisions are in `plan/ingress/status.py`."""
+"""Handles the `control` actor's requests about the state of routes. `plan/ingress/status.py` computes that state."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ class RoutesApi(OperatorApiActor):
             removals = assessor.find_pending_removals(services)
             return wait.evaluate(view, services, routes, removals, self._clock.now(), self._clock.monotonic())
 
-        # The nodes' confirmations are not in the store, so ignore store events and rely on the stream's polling.
+        # The ingress nodes confirm route changes outside the store, so no store event announces them. Ignore all
+        # events, and rely on the periodic polling in `stream_progress`.
         await stream_progress(
             self._store, self._clock, sink, lambda event: False, describe, lambda progress: not progress.waits_for
         )

@@ -208,7 +208,7 @@ def restore_hidden_fields(
     - The registry credentials are kept if `requested_spec` has their placeholder and the image stays in the same
       registry. Empty credentials remove them, and any others replace them.
     - Other stacks' secrets stay attached.
-    - A route keeps the hidden `auth` secret of its host. The secret cannot be moved to another host.
+    - A route whose `auth` is the placeholder gets the stored `auth` secret of the same host, never of another host.
     - A mount keeps its hidden login if its options are unchanged. Otherwise this raises INVALID, because the changed
       options could send the password to another server.
 

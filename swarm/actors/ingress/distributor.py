@@ -1,7 +1,9 @@
-"""Implements the leader's `ingress` actor, which sends routes and certificates to the ingress nodes.
+"""Implements the leader's `ingress` actor, which streams routes and certificates to the ingress nodes.
 
-The stream is separate from the agent's session and uses the bulk lane, so that megabytes of certificates delay neither
-heartbeats nor assignments. Each turn rebuilds one batch of hosts or sends a bounded number of them.
+Each node receives its updates in pages (`IngressUpdate`), each with a limited number of hosts. The stream is separate
+from the agent's session and uses the connection for bulk data, so that megabytes of certificates delay neither
+heartbeats nor assignments. To keep the actor responsive, each turn either recomputes one batch of changed hosts from
+the store or sends about one batch of hosts.
 
 A page contains private keys. Before sending each page, the actor therefore checks in the store that the recipient is
 still an ingress node.
@@ -42,7 +44,9 @@ class _Stream:
 
     sink: Sink[IngressUpdate]
     is_blocked: bool = True
-    """Whether the stream is waiting for its read barrier, or for space for a page. No page is built in the meantime."""
+    """Whether the stream is waiting for the initial leadership check (`_confirm_leadership`), or for buffer space to
+    send a page. No page is built in the meantime.
+    """
 
 
 class IngressDistributor(Actor):
@@ -60,12 +64,15 @@ class IngressDistributor(Actor):
         self._due: dict[NodeId, None] = {}
         """The nodes that may have a page to receive, oldest first."""
         self._announced_sequence = 0
-        """The directory's sequence number when all nodes were last marked as due."""
+        """The value of `_directory.sequence`, which counts the changes to distribute, when `_send_pages` last added all
+        subscribed nodes to `_due`.
+        """
         self._is_push_scheduled = False
 
     async def on_start(self) -> None:
-        """Mark all hosts stale before the first subscription is handled, so that an empty directory is never sent as
-        complete.
+        """Mark all routed hosts for recomputation, and start watching the store. This must precede the first
+        subscription; otherwise a node could receive the initially empty set of hosts as the complete state, and drop
+        its routes.
         """
         self._directory.clear()
         self._directory.mark_all_stale(self._get_view())
@@ -73,7 +80,9 @@ class IngressDistributor(Actor):
 
     @handles(Committed)
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
-        """Mark the hosts that have changed, and the nodes that may no longer be ingress nodes."""
+        """Mark the changed hosts for recomputation, queue the nodes that may no longer be ingress nodes for a check,
+        and send the resulting updates.
+        """
         if message.is_initial:
             self._directory.mark_all_stale(message.view)
             self._due.update(dict.fromkeys(self._streams))
@@ -103,8 +112,11 @@ class IngressDistributor(Actor):
         stream.sink.on_close(self.job(self._confirm_leadership, node_id, stream).cancel)
 
     async def _confirm_leadership(self, node_id: NodeId, stream: _Stream) -> None:
-        """Unblock a new stream after a read barrier. A deposed leader's state may be older than the node's, and sending
-        it could reopen a host that has since been protected.
+        """Confirm with a Raft read barrier that this manager is still the leader, then unblock the new stream. End the
+        stream if the barrier fails.
+
+        A deposed leader's state may be older than the node's. Sending that state could remove an `auth` or `allow` rule
+        that has since been added to a host.
         """
         try:
             await self._store.ask(ReadBarrier(), timeout_s=READ_BARRIER_TIMEOUT_S)
@@ -116,7 +128,7 @@ class IngressDistributor(Actor):
 
     @handles(ConfirmIngress)
     def confirm(self, request: ConfirmIngress, turn: Turn[None]) -> None:
-        """Record the checkpoint that the calling node serves."""
+        """Record that the calling node has applied all changes up to `request.sequence`."""
         self._directory.confirm(NodeId(turn.caller.node_id), request.subscription_id, request.sequence)
 
     def _is_ingress_node(self, node_id: NodeId) -> bool:
@@ -149,7 +161,9 @@ class IngressDistributor(Actor):
         self._push()
 
     def _send_pages(self) -> bool:
-        """Send about one batch of hosts in total. Return True if more nodes may have a page to receive."""
+        """Send pages to the nodes in `_due` until about `HOSTS_PER_BATCH` hosts have been sent in total. Return True if
+        `_due` still has nodes.
+        """
         if self._announced_sequence != self._directory.sequence:
             self._announced_sequence = self._directory.sequence
             self._due.update(dict.fromkeys(self._streams))
@@ -161,7 +175,9 @@ class IngressDistributor(Actor):
         return bool(self._due)
 
     def _send_page(self, node_id: NodeId) -> int:
-        """Send a node its next page, if there is one and the stream has space. Return the number of hosts in the page."""
+        """Send a node its next page, unless there is none or the stream is blocked. End the stream if the node is no
+        longer an ingress node. Return the number of hosts in the page, or 0 if there was no page.
+        """
         stream = self._streams.get(node_id)
         if stream is None:
             return 0

@@ -19,11 +19,13 @@ class ProxyAssignment:
     """The managers' decision on whether this node runs a proxy."""
 
     serves_routes: bool | None = None
-    """Whether the cluster has routes and this is an ingress node. It is None until a leader that supports routes has
-    said so, and until then an existing proxy keeps its routes.
+    """Whether the cluster has routes and this is an ingress node, or None until a leader that supports routes has sent
+    the value. While the value is None, an existing proxy keeps its routes.
     """
     session_id: str = ""
-    """The agent's session. A new session may mean a new leader, so the node subscribes again."""
+    """The ID of the agent's session. A new session may mean a new leader, so the `proxy` actor subscribes to the routes
+    again when the ID changes.
+    """
 
 
 @frozen
@@ -54,7 +56,7 @@ class ReadProxyStatus(Request[ProxyStatus]):
 
 @frozen
 class ReadProxyLog(Request[LogChunk]):
-    """A request for the lines that this node's proxy has logged after a position in its log."""
+    """A request for the lines in the log of this node's proxy that follow the byte position `offset`."""
 
     offset: int
 

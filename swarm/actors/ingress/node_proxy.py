@@ -1,9 +1,11 @@
 """Implements the `proxy` actor, which runs on every node and keeps the node's proxy in sync with the leader.
 
-    the node knows                        the actor
-    nothing yet, or only some pages       adopts or restarts an existing proxy, and changes none of its routes
-    a complete state with routes          applies it, starting the proxy if necessary
-    that it has no routes to serve        stops the proxy and deletes its keys
+The leader streams the routes and certificates in pages, and marks the last page of a complete state with a checkpoint.
+The actor handles three cases:
+
+- No complete state has arrived yet: it adopts or restarts an existing proxy, and changes none of the proxy's routes.
+- A complete state with routes has arrived: it applies that state, starting the proxy if necessary.
+- The node has no routes to serve: it stops the proxy and deletes the proxy's private keys.
 
 The proxy keeps serving if the node loses contact with the managers or this actor stops, because the proxy outlives the
 daemon. On a node without routes, the actor has no job, timer or stream, and the `Proxy` is never created.
@@ -48,7 +50,9 @@ RESUBSCRIBE_S_MAX = 4.0
 STABLE_RUN_S = 60.0
 """The uptime, in seconds, that resets the proxy's restart backoff."""
 MESH_TIMEOUT_S = 10.0
-"""Seconds that the routing mesh may lack a hidden port before the node reports an error."""
+"""Seconds to wait for the routing mesh to open the hidden ports, through which the proxy reaches the routed services.
+After that, the node reports an error.
+"""
 MESH_ERROR = "the routing mesh has not opened the ports of the routes; run `swarm doctor` for the cause"
 CONFIRM_TIMEOUT_S = 5.0
 STREAM_WINDOW = 4
@@ -78,7 +82,7 @@ class _Applied:
     """The result of an operation that has left the proxy running."""
 
     state: ProxyState | None = None
-    """The applied state, or None if the proxy was only restored."""
+    """The applied state, or None if an existing proxy was only adopted or restarted, without a change to its routes."""
     hidden_ports: frozenset[int] = frozenset()
     confirmation: ConfirmIngress | None = None
     refused: tuple[tuple[str, str], ...] = ()
@@ -93,10 +97,10 @@ class ProxyActor(Actor):
         self._is_leaving = False
         self._table = IngressTable()
         self._received: ConfirmIngress | None = None
-        """The confirmation to send once the table's state is served."""
+        """The confirmation of the last checkpoint received. It is sent to the leader once this node serves that state."""
         self._confirmed: ConfirmIngress | None = None
         self._proxy: Proxy | None = None
-        """The proxy, or None while the node has neither its process nor its files."""
+        """The interface to the proxy, or None while the node has neither a proxy process nor proxy files."""
         self._applied: _Applied | None = None
         """The result of the last successful operation, or None if the proxy is not known to be running."""
         self._empty_ports: frozenset[int] = frozenset()
@@ -104,7 +108,7 @@ class ProxyActor(Actor):
         self._is_mesh_late = False
         self._subscription_id = ""
         self._subscription: trio.CancelScope | None = None
-        """The job that receives pages, or the timer that starts the next such job."""
+        """The cancel scope of the job that receives updates from the leader, or of the timer that will subscribe again."""
         self._backoff = Backoff(RETRY_S, RESUBSCRIBE_S_MAX)
         self._confirming: trio.CancelScope | None = None
         self._exit_watch: trio.CancelScope | None = None
@@ -149,7 +153,7 @@ class ProxyActor(Actor):
         self._subscription = self.job(self._receive_pages, FollowIngress(self._subscription_id, self._table.digest))
 
     def _end_subscription(self) -> None:
-        """End the subscription. Its pages that are still in the mailbox will be ignored."""
+        """End the subscription to the leader's updates. Any of its pages that are still in the mailbox will be ignored."""
         self._subscription, self._confirming = _cancel(self._subscription), _cancel(self._confirming)
         self._subscription_id, self._received = "", None
         self._table.discard_pages()
@@ -223,7 +227,10 @@ class ProxyActor(Actor):
 
     # --- reports ----------------------------------------------------------------------------------------------------
     def _confirm_if_served(self) -> None:
-        """Confirm the applied state to the leader if the routing mesh has its hidden ports, and report any error."""
+        """Confirm the applied state to the leader if the routing mesh has opened all hidden ports that the state's
+        routes use. Otherwise start the timer that reports the missing ports. In both cases, update the errors in the
+        node description.
+        """
         applied = self._applied
         if applied is not None and not applied.hidden_ports <= self._node.mesh.ready:
             if self._mesh_timer is None:
@@ -279,7 +286,9 @@ class ProxyActor(Actor):
 
 
 async def keep_proxy_running(proxy: Proxy) -> None:
-    """Restart an existing proxy from its files whenever it exits. A locked manager does this, since it runs no actors."""
+    """Restart an existing proxy from its files whenever it exits, and return if the node has no proxy. A locked manager
+    calls this function because it does not run the `proxy` actor.
+    """
     while True:
         try:
             if not await proxy.restore():
@@ -320,7 +329,7 @@ def _limit_refusals(refused: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
 
 
 def _cancel(job: trio.CancelScope | None) -> trio.CancelScope | None:
-    """Cancel the job, if there is one, and return None for the field that holds it."""
+    """Cancel the job, if there is one. Always return None, so that callers can write `self._job = _cancel(self._job)`."""
     if job is not None:
         job.cancel()
     return None

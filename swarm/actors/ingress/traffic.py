@@ -1,8 +1,8 @@
 """Implements the leader's `traffic` actor, which collects the proxies' counters and access logs for `swarm ui` and
 `swarm route logs`.
 
-The actor asks the nodes only in response to a request, so it costs nothing while nobody watches. All watchers share the
-same samples of the counters.
+The actor queries the nodes only when a client asks, so it costs nothing while there are no clients. All clients share
+the same samples of the counters.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ R = TypeVar("R")
 SAMPLE_INTERVAL_S = 1.0
 """The minimum number of seconds between two samples of the counters."""
 CONCURRENT_NODES_MAX = 50
-"""The number of nodes that are asked at the same time, for all watchers together."""
+"""The maximum number of concurrent requests to nodes, across all clients."""
 COLLECT_TIMEOUT_S = 4.0
 """Seconds after which the nodes that have not responded are left out."""
 
@@ -86,7 +86,7 @@ class TrafficCollector(Actor):
     async def _get_access_log(self, request: GetAccessLog) -> AccessLogPage:
         view = self._manager.view()
         lines: tuple[AccessLogLine, ...] = ()
-        # A silent node keeps its offset, so that its lines are not repeated when it responds again.
+        # A node that does not respond keeps its offset, so that its lines are not repeated when it responds again.
         offsets = {id: offset for id, offset in request.offsets.items() if view.node(id) is not None}
         is_incomplete = False
 
@@ -108,7 +108,9 @@ class TrafficCollector(Actor):
     async def _ask_nodes(
         self, build_request: Callable[[NodeId], Request[R]], add_reply: Callable[[NodeId, R], None]
     ) -> tuple[str, ...]:
-        """Send a request to every ingress node that is ready. Return the names of the ingress nodes without a reply."""
+        """Send a request to every ingress node that is READY, and pass each reply to `add_reply`. Return the sorted
+        names of the ingress nodes that did not reply, including the nodes that were not asked.
+        """
         view = self._manager.view()
         nodes = list_ingress_nodes(view)
         silent = {node.id: format_node_name(view, node.id) for node in nodes}

@@ -13,9 +13,11 @@ POLL_DELAY_S, POLL_DELAY_S_MAX = 0.02, 0.5
 
 
 async def wait_for_proxies(manager: ManagerContext, host: str, timeout_s: float) -> list[Node]:
-    """Wait until every reachable ingress node serves the host as it is stored, with the current settings and thumbprint.
+    """Wait until every reachable ingress node has confirmed the host's current routes and certificate, the current
+    ingress settings, and the thumbprint of the ACME account's key.
 
-    Return the nodes that still do not after `timeout_s`. Nodes that report a proxy error are not waited for.
+    Return an empty list on success, or the nodes that are still behind after `timeout_s` seconds. Nodes that report a
+    proxy error are not waited for.
     """
     deadline, backoff = trio.current_time() + timeout_s, Backoff(POLL_DELAY_S, POLL_DELAY_S_MAX)
     while True:

@@ -73,7 +73,7 @@ def _make_planner_loop(planner: Planner[Any], manager: ManagerContext, term: int
 
 
 LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
-    # Nodes subscribe to this actor as soon as the dispatcher has opened their sessions.
+    # Start this actor before the dispatcher, because nodes subscribe to it as soon as their sessions are open.
     LeaderActorDefinition(INGRESS_ACTOR_NAME, lambda manager, term: IngressDistributor(manager), on_wire=True),
     LeaderActorDefinition(
         "dispatcher",

@@ -254,7 +254,8 @@ NODE_ACTORS = (
     NodeActorEntry("renewer", make_simple_opener(_make_renewer)),
     # The agent puts the tunnel keys in the node description, and its networks send through the tunnels.
     NodeActorEntry("tunnel", _prepare_tunnel_actor),
-    # A proxy that has exited is restarted without waiting for the agent or for a manager.
+    # Start this actor before the agent, so that an exited proxy is restarted without waiting for the agent or a
+    # manager.
     NodeActorEntry(PROXY_ACTOR_NAME, make_simple_opener(_make_proxy_actor)),
     # Monitoring and Docker clients can follow the startup's progress.
     NodeActorEntry("metrics", make_simple_opener(_make_metrics)),

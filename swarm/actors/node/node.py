@@ -143,7 +143,9 @@ class NodeActor(Actor):
 
     @handles(NodeRemoved)
     def handle_node_removed(self, message: NodeRemoved, turn: Turn[None]) -> None:
-        """Stop the proxy and delete its keys. Its routes and access rules would never be updated again."""
+        """Tell the `proxy` actor to stop the proxy and delete its private keys. A removed node receives no more
+        updates, so the proxy would otherwise keep serving outdated routes and access rules.
+        """
         self._assign_proxy(ProxyAssignment(serves_routes=False))
 
     def _assign_proxy(self, assignment: ProxyAssignment) -> None:

@@ -230,7 +230,7 @@ class SystemPorts:
         return plane
 
     def has_proxy(self, file: NodeFile, state: StateDir) -> bool:
-        """Return True if the proxy's directory exists."""
+        """Return True if the directory with the proxy's configuration and certificates exists."""
         return find_proxy_directory(state.root, os.environ.get("XDG_RUNTIME_DIR", "")) is not None
 
     def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:

@@ -1,7 +1,8 @@
-"""Finds the tasks on this node that accept no connections at the port of a route.
+"""Finds the tasks on this node that do not accept connections on the port to which a route sends requests.
 
 A new task is probed until it accepts one connection, and never afterward, so that a healthy application does not log a
-stream of empty connections. A task that listens within `REPORT_DELAY_S` is never reported, and costs no store write.
+stream of empty connections. A task that starts listening within `REPORT_DELAY_S` seconds is never reported, and so
+causes no write to the store.
 """
 
 from __future__ import annotations
@@ -36,12 +37,14 @@ class ClosedPortReport:
     targets: set[_ProbeTarget] = field(factory=set)
 
     def list_ports(self) -> tuple[tuple[str, int], ...]:
-        """Return the value of `NodeDescription.closed_ports`."""
+        """Return up to `REPORTED_PORTS_MAX` sorted (task ID, port) pairs, for `NodeDescription.closed_ports`."""
         return tuple(sorted({(task_id, port) for task_id, port, _ in self.targets})[:REPORTED_PORTS_MAX])
 
 
 class ClosedPortMonitor:
-    """Runs one probe job for each local task behind a hidden port. `on_change` is called when `report` changes."""
+    """A monitor that runs a probe job for each local task behind a hidden port, which is the routing mesh port through
+    which the proxies reach a routed service. `on_change` is called when `report` changes.
+    """
 
     def __init__(
         self,
@@ -60,7 +63,9 @@ class ClosedPortMonitor:
             self._clear(target)
 
     def set_backends(self, port: PortKey, local_backends: Iterable[Backend]) -> None:
-        """Set this node's tasks behind a port of the mesh. Published ports are ignored."""
+        """Start probing the new tasks in `local_backends`, and stop probing the tasks that are no longer behind the
+        routing mesh port `port`. If `port` is a published port rather than a route's hidden port, no task is probed.
+        """
         before = self._probes.pop(port, {})
         targets = [
             (backend.id, mapping.target, backend.address or PROCESS_PROBE_ADDRESS)
@@ -88,7 +93,8 @@ class ClosedPortMonitor:
             if left_s > 0:
                 delay_s = min(delay_s, left_s)
             elif target not in self._report.targets:
-                # The task may have been removed during the probe, and nothing would clear its entry again.
+                # If the task was removed during the probe, this job has been cancelled. Exit before adding the entry,
+                # because nothing would remove it later.
                 await trio.lowlevel.checkpoint_if_cancelled()
                 self._report.targets.add(target)
                 self._on_change()

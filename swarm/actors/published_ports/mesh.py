@@ -221,10 +221,11 @@ class Mesh(Actor):
         self._tables.set_desired(owner, content)
 
     def _update_hidden_port(self, port: PortKey, content: NftMapContent) -> None:
-        """Set the map elements of a hidden port, and track for how long it has had no task.
+        """Set the nftables map elements of a route's hidden port. If the port has no tasks, start the timer that
+        reports it to the proxy as empty.
 
-        The port stays in the maps even if it has no tasks. Otherwise, any local program that listens on it would get
-        the route's requests.
+        The port stays in the maps even if it has no tasks. Otherwise, any local program that listens on that port would
+        receive the route's requests.
         """
         if port not in self._hidden_ports or not has_no_backends(content):
             self._cancel_empty_port_timer(port)
@@ -234,12 +235,15 @@ class Mesh(Actor):
         self._tables.set_desired(_format_owner_key(port), content)
 
     def _mark_hidden_port_empty(self, port: PortKey) -> None:
-        self._empty_hidden_ports.add(port)  # the timer keeps its entry, so that it is not started again
+        # The expired timer stays in `_empty_port_timers`, so that `_update_hidden_port` does not start another one.
+        self._empty_hidden_ports.add(port)
         self._report_hidden_ports(self._hidden_status.ready)
 
     def _report_hidden_ports(self, ready: frozenset[int]) -> None:
-        """Report the hidden ports to the proxy. A port that the relay could not bind counts as empty, because the
-        program that has the port would otherwise receive the route's requests.
+        """Tell the `proxy` actor which hidden ports are ready and which have no tasks.
+
+        A port that the userspace relay cannot serve is reported as having no tasks. If the relay could not bind the
+        port, the program that is using it would otherwise receive the route's requests.
         """
         unbound = self._hidden_ports & self._plane.get_unavailable_ports().keys()
         if unbound != self._unbound_hidden_ports:
@@ -248,7 +252,7 @@ class Mesh(Actor):
         self._hidden_status.update(ready, frozenset(number for _, number in self._empty_hidden_ports | unbound))
 
     def _list_applied_hidden_ports(self) -> frozenset[int]:
-        """Return the hidden ports that are in this node's maps."""
+        """Return the numbers of the hidden ports that have been applied to this node's nftables maps."""
         owners = {port: _format_owner_key(port) for port in self._hidden_ports}
         return frozenset(port[1] for port, key in owners.items() if self._tables.has_applied(key, (NftMap.HIDDEN, key)))
 
@@ -358,7 +362,7 @@ class Mesh(Actor):
             log.info("the rules or the device for published ports were removed by another program; recreating them")
             self._tables.invalidate()
         if is_intact and not self._reconciler.is_busy and self._tables.is_state_known:
-            self._report_hidden_ports(self._list_applied_hidden_ports())  # the relay may have bound another port
+            self._report_hidden_ports(self._list_applied_hidden_ports())  # the relay may have bound a port on retry
         self._reservations.invalidate()
         self._refresh_ports((), has_new_nodes=False)
 

@@ -13,16 +13,20 @@ from swarm.runtime import Message, Request
 
 @define
 class HiddenPortStatus:
-    """The status of the routes' hidden ports on this node. The `mesh` actor writes it, and the `proxy` actor reads it."""
+    """The status of this node's hidden ports, which are the routing mesh ports through which the proxy reaches routed
+    services. The `mesh` actor writes the status, and the `proxy` actor reads it.
+    """
 
     ready: frozenset[int] = frozenset()
-    """The hidden ports that are in this node's maps, including the empty ones."""
+    """The hidden ports that have been applied to this node's nftables maps, including ports without tasks."""
     empty: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds, or that the relay could not bind."""
+    """The hidden ports that have had no task for ten seconds, or that the userspace relay cannot serve. The proxy
+    answers their routes' requests with status 503.
+    """
     on_change: Callable[[], None] = lambda: None
 
     def update(self, ready: frozenset[int], empty: frozenset[int]) -> None:
-        """Replace the status, and notify the reader if it has changed."""
+        """Replace the status, and call `on_change` if the status has changed."""
         if (ready, empty) != (self.ready, self.empty):
             self.ready, self.empty = ready, empty
             self.on_change()

@@ -48,7 +48,9 @@ class MeshNftState:
         return self._applied is not None
 
     def has_applied(self, owner: str, element: NftElement) -> bool:
-        """Return True if the last operation included this element and has not failed."""
+        """Return True if `element` of `owner` is in the applied state, which includes the changes of an operation that
+        is still running. Return False if that state is unknown, as it is after a failure.
+        """
         return self._applied is not None and element in self._applied.get(owner, ())
 
     def set_desired(self, owner: str, content: NftMapContent) -> None:

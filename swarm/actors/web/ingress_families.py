@@ -66,7 +66,9 @@ def collect_proxy_metrics(status: ProxyStatus) -> Iterator[MetricFamily]:
 
 
 def _label_counters(status: ProxyStatus) -> list[tuple[str, RouteCounters]]:
-    """Return the formatted labels and the counters of the routes that have had requests."""
+    """Return a (formatted labels, counters) pair for each route that has received requests. The routes beyond
+    `REPORTED_ROUTES_MAX` are summed into one pair.
+    """
     counted = {(counters.host, counters.path): counters for counters in status.counters}
     if status.state is None:  # a restarted daemon that has not reached the leader yet knows no service names
         services = dict.fromkeys(counted, "")
@@ -87,7 +89,9 @@ def _format_labels(host: str, path: str, service: str) -> str:
 
 
 def _list_buckets(labels: str, buckets: Sequence[int]) -> list[Sample]:
-    """Return a histogram's cumulative buckets. The proxy records no sum, and OpenMetrics allows no count without one."""
+    """Return the cumulative `_bucket` samples of a latency histogram. There are no `_sum` and `_count` samples, because
+    the proxy records no sum and OpenMetrics does not allow `_count` without `_sum`.
+    """
     totals = accumulate(buckets)
     return [("_bucket", f"{labels},{bound}", total) for bound, total in zip(_BUCKET_LABELS, totals, strict=False)]
 

@@ -44,7 +44,11 @@ def parse_ingress_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _refuse_empty_values(flags: Mapping[str, Any]) -> None:
-    """Raise `ValueError` if a flag is empty. `--ingress-constraint "$UNSET"` must not send every node the private keys."""
+    """Raise `ValueError` if `--acme-root`, `--trusted-proxies` or `--ingress-constraint` has an empty value.
+
+    An unset shell variable must not clear a setting. For example, `--ingress-constraint "$UNSET"` would otherwise make
+    every node an ingress node, and so send every node the certificates' private keys.
+    """
     for name in ("acme_root", "trusted_proxies", "ingress_constraint"):
         values = flags.get(name)
         if any(not text.replace(",", "").strip() for text in ([values] if isinstance(values, str) else values or ())):

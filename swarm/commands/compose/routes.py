@@ -27,7 +27,9 @@ ROUTE_SECTION = f"services.NAME.{ROUTES_KEY}[]"
 
 
 def parse_routes(fields: ComposeSection, deploy: ComposeSection, scope: ComposeScope) -> tuple[Route, ...]:
-    """Return the service's routes. A file that is also meant for Docker's client may repeat a route in the label."""
+    """Return the service's routes from `x-routes` and from the `swarm.routes` label, without duplicates. A file that is
+    also deployed with Docker's client, which ignores `x-routes`, may list the same route in both places.
+    """
     _warn_about_misplaced_routes(fields, deploy)
     routes = [route for item in fields[ROUTES_KEY].items() if (route := _parse_item(item, scope)) is not None]
     label = deploy["labels"].read_pairs().get(ROUTES_LABEL)
@@ -64,7 +66,8 @@ def _parse_mapping(item: ComposeValue) -> Route | None:
     for key, element in item.entries().items():
         if key.startswith("x-") and key[2:] in ROUTE_KEYS:
             element.refuse(f"write {key[2:]} without the prefix x-")
-    # A key without a value is passed on as empty text and refused, so that `auth:` never silently protects nothing.
+    # Pass a key without a value to `build_route` as an empty string, which is rejected. Skipping the key would let an
+    # empty `auth:` leave the host unprotected without any warning.
     pairs = [
         (key, value.text())
         for key, element in item.entries().items()
@@ -81,7 +84,9 @@ def _parse_mapping(item: ComposeValue) -> Route | None:
 
 
 def _parse_label(label: ComposeValue, scope: ComposeScope) -> Iterator[Route]:
-    """Yield the routes of the label. Its `auth` names a secret of the file, or else a secret of the cluster."""
+    """Yield the routes in a `swarm.routes` label. A route's `auth` refers to the Compose file's secret of that name if
+    there is one, and otherwise to a secret that exists in the cluster.
+    """
     for text in label.read(split_routes_label, list[str]()):
         if (route := label.derive(text).read(parse_route, None)) is not None:
             yield evolve(route, auth=scope.files.get((FileKind.SECRET, route.auth), route.auth))

@@ -1,4 +1,4 @@
-"""Implements `swarm route logs`, which shows the access logs of all ingress nodes as one."""
+"""Implements `swarm route logs`, which shows the merged access logs of all ingress nodes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,9 @@ def show_access_log(context: Context, host: str | None, count: int, *, follow: b
 
 
 def _poll_pages(context: Context, request: GetAccessLog) -> Iterator[AccessLogPage]:
-    """Yield the new lines after each interval, until the reader of the output has gone."""
+    """Poll the leader every `POLL_INTERVAL_S` seconds and yield each page of new log lines, until the program that
+    reads stdout closes the pipe.
+    """
     failures = 0
     while output.flush_stdout():
         output.exit_if_reader_gone()

@@ -28,10 +28,13 @@ _FAILURE_HINT = (
 def wait_for_routes(
     context: Context, services: Sequence[Service], wait: WaitOptions, *, may_be_first: bool = True
 ) -> None:
-    """Wait until the services' routes are served, then print their problems and addresses.
+    """Wait until the services' routes are served, then print their problems and URLs. With `--detach`, do not wait.
 
-    Exit with an error if no request can reach a service. A certificate never causes an error, even after a timeout.
-    `may_be_first` is False if the caller knows that the cluster had HTTPS routes before, so the CA's terms are not repeated.
+    Exit with an error if the leader reports that the routes have failed, or if they are not served when the timeout
+    expires. A missing certificate never causes an error, even after a timeout.
+
+    The command that adds the cluster's first HTTPS route also prints a note about the CA's terms of service. Pass
+    `may_be_first=False` to suppress that note if the cluster is known to have had HTTPS routes before.
     """
     request = WatchRoutes(
         tuple([service.id for service in services]), wait.patience_s if wait.timeout_s is None else 0.0
@@ -77,7 +80,9 @@ def _print_terms_without_waiting(context: Context, request: WatchRoutes) -> None
 
 
 def print_route_problems(problems: Iterable[RouteProblem], omitted: int, hint: str) -> None:
-    """Print problems as warnings or notes. If `omitted` others exist, print their number with `hint`."""
+    """Print each problem as a warning or a note, depending on its severity. `omitted` is the number of further
+    problems; if it is not 0, print it followed by `hint`.
+    """
     for problem in problems:
         is_warning = problem.severity in (Severity.OUTAGE, Severity.WARNING)
         output.note(f"{'warning' if is_warning else 'note'}: {problem.text}")

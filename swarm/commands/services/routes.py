@@ -17,7 +17,8 @@ from swarm.model.text.quote import quote_input
 def apply_route_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     """Return the spec with the route flags applied. A new route replaces the stored one with the same host and path.
 
-    `spec` already has the result of the label flags. If they set `swarm.routes`, that label replaces all routes.
+    The caller must already have applied `--label` and `--label-add` to `spec`. If they set the label `swarm.routes`,
+    the routes in that label replace all existing routes.
     """
     if any(text.partition("=")[0] == ROUTES_LABEL for key in ("label", "label_add") for text in flags.get(key, ())):
         spec = apply_routes_label(evolve(spec, labels={}), spec.labels)
@@ -30,10 +31,12 @@ def apply_route_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
 
 
 def _keep_access_rules(stored: Sequence[Route], routes: Sequence[Route], removals: Sequence[str]) -> tuple[Route, ...]:
-    """Return `routes` such that no host loses its `auth` or `allow` rule by accident. Raises `ValueError`.
+    """Return the new `routes`, adjusted so that no host loses an `auth` or `allow` rule of the `stored` routes by
+    accident. `removals` holds the values of `--route-rm`.
 
-    A rule covers the whole host, but it is written on one route. To remove the rule from a host that stays routed, a
-    single command must remove that route and add it again without the rule.
+    A rule protects the whole host, but is written on one route. If that route is removed, the rule is copied to the
+    host's remaining routes. If the route is replaced by one without the rule, raise `ValueError`, unless the same
+    command also removes the route with `--route-rm`. That combination is how a user drops a rule on purpose.
     """
     by_address = {route.address: route for route in routes}
     for key in ACCESS_KEYS:

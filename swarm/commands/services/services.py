@@ -180,7 +180,9 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
 
 
 def _note_protected_hosts(context: Context, removed_routes: Sequence[Route]) -> None:
-    """Name the services that keep the `auth` and `allow` rules of removed routes in force."""
+    """Print a note for each remaining service that still has `auth` or `allow` rules for a host that one of
+    `removed_routes` protected.
+    """
     hosts = {route.host for route in removed_routes if route.auth or route.allow}
     for view in context.ask(ListServices()) if hosts else ():
         spec = view.service.spec

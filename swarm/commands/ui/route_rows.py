@@ -1,4 +1,4 @@
-"""Builds the rows of the page's Routes view from the state and the traffic of the routes. Pure."""
+"""Builds the rows of the Routes view of `swarm ui` from the routes' states and traffic. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ def build_routes_document(routes: Iterable[RouteStatus], report: TrafficReport) 
     """Convert the routes to the JSON objects that the page expects."""
     traffic = {(each.host, each.path): each for each in report.routes}
     silent = ", ".join(report.silent_nodes)
-    # The proxies count a canary's requests toward the route that it shares, so its own row has no metrics.
+    # A canary route (one with `share`) receives a percentage of another route's requests. The proxies count those
+    # requests under the other route, so the canary's row has no metrics.
     return [
         _build_row(route, None if route.share else traffic.get((route.host, route.path)), silent) for route in routes
     ]
@@ -72,7 +73,9 @@ def _format_share(share: float) -> str:
 
 
 def _format_latency(ms: float) -> str:
-    """Format an estimated latency. Nothing is known about the values within the first and the last bucket."""
+    """Format a latency that was estimated from a histogram, or return "" for 0. A value in the first or last bucket
+    cannot be estimated, so it is shown as a bound, with `<` or `>`.
+    """
     if not ms:
         return ""
     if ms <= LATENCY_BOUNDS_MS[0]:

@@ -1,11 +1,14 @@
 """Implements a node's proxy with HAProxy.
 
-Every change goes both to the running process, through its runtime API, and to the files from which the next process
-starts. A new process is needed only if the ports, the configuration's template or the binary change. It takes over the
-listening sockets, and the old process finishes its requests.
+The routes and access rules are entries in one HAProxy map, which is a key-value lookup table. Each host's certificate
+chain and private key form one PEM text, called a bundle.
 
-`apply` may be interrupted at any point, by an error, a cancellation or the daemon's death. The next call then replaces
-the whole map, and repeats the changes to the certificates that were recorded as pending.
+Every change goes both to the running process, through its runtime API, and to the files from which the next process
+starts. A new process is needed only if the ports, the configuration template or the HAProxy binary change. The new
+process takes over the listening sockets, and the old process finishes its requests.
+
+`apply` may be interrupted at any point, by an error, a cancellation or a crash of the daemon. The next call then
+replaces the whole map, and repeats the certificate changes that were recorded as pending.
 """
 
 from __future__ import annotations
@@ -50,8 +53,8 @@ MAP_EDITS_MAX = 100
 DRAIN_S = 1.0
 """Seconds for which a replaced process asks active clients to reconnect, before it closes its idle connections."""
 STALE_RULES_S_MAX = 15.0
-"""The time for which a replaced process accepts requests. A new connection may take ten seconds to send its first
-request.
+"""Seconds for which a replaced process, which no longer receives rule changes, still serves requests on its open
+connections. This must exceed the ten seconds that a new connection may take to send its first request.
 """
 STOP_GRACE_S = 2.0
 """The grace period, in seconds, for requests in progress when the proxy is stopped permanently."""
@@ -71,16 +74,18 @@ class HAProxy:
         self._files: ProxyFiles | None = None
         self._process: ProxyProcess | None = None
         self._map = ProxyMap()
-        """The map in the file."""
+        """The routes and access rules that are currently in HAProxy's map file."""
         self._is_map_synced = False
         """Whether the running process is known to have exactly the entries of `_map`."""
         self._bundles: dict[str, str] = {}
-        """The certificates in the files, by host. The running process has the same, except for `_pending_hosts`."""
+        """The PEM bundles (chain and key) in the proxy's files, by host. The running process has the same bundles,
+        except possibly for the hosts in `_pending_hosts`.
+        """
         self._pending_hosts: set[str] = set()
         self._rendered: dict[str, tuple[ServerCertificate, str]] = {}
-        """The usable certificates of the last desired state with their bundles, by host."""
+        """A cache of each well-formed certificate in the last desired state and the PEM bundle rendered from it, by host."""
         self._refusals: dict[str, tuple[str, str]] = {}
-        """The bundle that HAProxy refused and its reason, by host. The same bundle is not offered again."""
+        """The PEM bundle that HAProxy rejected and the reason, by host. The same bundle is not sent to HAProxy again."""
         self._counters: tuple[processes.ProcessId | None, tuple[RouteCounters, ...]] = None, ()
         """The process whose counters were read last, and the result."""
 
@@ -173,7 +178,9 @@ class HAProxy:
         return RuntimeApi(self._process.socket)
 
     async def _adopt(self) -> None:
-        """Take over the files and the process of an earlier daemon, unless that has been done."""
+        """Load the proxy's files and find the HAProxy process that an earlier daemon left, unless they are already
+        loaded. If the loaded files have since been deleted, stop the proxy.
+        """
         if self._files is not None and not self._files.directory.is_dir():
             # XDG_RUNTIME_DIR is removed when its user logs out. Without its socket, the process cannot be updated.
             await self.stop()
@@ -190,7 +197,7 @@ class HAProxy:
         self._files = files
 
     async def _create_files(self) -> ProxyFiles:
-        await threads.run_sync(proxy_process.find_binary)  # a node without HAProxy stores no keys
+        await threads.run_sync(proxy_process.find_binary)  # fail before storing any keys if HAProxy is missing
         directory = create_proxy_directory(self._state_dir, self._runtime_dir)
         if directory is None:
             raise ProxyError("there is no memory file system for the certificates' keys: mount a tmpfs at /dev/shm")
@@ -198,9 +205,10 @@ class HAProxy:
         return self._files
 
     def _render_bundles(self, certificates: Mapping[str, ServerCertificate]) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the bundles to serve and the reasons for malformed certificates, each by host.
+        """Return two mappings by host: the PEM bundles (chain and key) to serve, and an error message for each
+        malformed certificate.
 
-        A host whose new certificate is unusable keeps its old one.
+        A host keeps its old certificate if the new one is malformed or has already been rejected by HAProxy.
         """
         bundles, problems, rendered, refusals = {}, {}, {}, {}
         for certificate in certificates.values():
@@ -222,7 +230,9 @@ class HAProxy:
         return bundles, problems
 
     def _write_files(self, files: ProxyFiles, config: str, new_map: ProxyMap, bundles: Mapping[str, str]) -> None:
-        """Prepare the files for a start. Replacing a certificate is left to the runtime API, which checks it first."""
+        """Write the files from which a new HAProxy process starts. An existing certificate file is not overwritten:
+        `_sync_certificates` replaces it later, after HAProxy has accepted the new certificate.
+        """
         for host in self._bundles.keys() - bundles.keys():
             files.remove_bundle(host)
             del self._bundles[host]
@@ -290,7 +300,10 @@ class HAProxy:
         self._is_map_synced = True
 
     async def _sync_certificates(self, files: ProxyFiles, bundles: Mapping[str, str]) -> None:
-        """Make the process and the files hold `bundles`. A file is written only once HAProxy has accepted its content."""
+        """Add, replace and remove certificates in the running process and in the files so that both match `bundles`. A
+        certificate's file is written only after HAProxy has accepted the certificate. Rejections are recorded in
+        `_refusals`.
+        """
         api = self._get_api()
         for host in sorted(self._pending_hosts):
             await api.abort_certificate(host)
@@ -326,7 +339,9 @@ def _render_config(settings: ProxySettings) -> str:
 
 
 async def _drain_process(process: ProxyProcess) -> None:
-    """Move busy clients off a replaced process, so that closing its idle connections does not race with their requests."""
+    """Make a replaced process send `Connection: close` with every response, and wait `DRAIN_S` seconds. Active clients
+    then reconnect to the new process, so their requests do not race with the old process closing its idle connections.
+    """
     with suppress(ProxyError):  # the process is about to be stopped anyway
         await RuntimeApi(process.socket).edit_map([plan_retirement(time.time() + STALE_RULES_S_MAX)])
         await trio.sleep(DRAIN_S)

@@ -1,7 +1,9 @@
-"""Locates the files of a node's proxy. The module is small, because nodes without routes import it too.
+"""Locates the directory with the configuration and certificates of a node's proxy. Nodes without routes import this
+module too, so it is kept small.
 
-The proxy's directory contains private keys, so it is always on a memory file system. It is named after the state
-directory rather than the node, so that a node that was reset still finds the proxy that occupies its ports.
+The directory contains private keys, so it is always on a memory file system. Its name is derived from the path of the
+state directory rather than from the node ID, so that a node that was reset still finds the proxy that occupies its
+ports.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ def read_log_chunk(path: Path, offset: int) -> LogChunk:
     chunk = _read_after(path, offset)
     if chunk.end_offset >= offset:
         return chunk
-    # A file that ends before the offset is new, so the offset refers to the rotated file.
+    # The file is shorter than the offset, so the log has been rotated and the offset refers to the previous file.
     rest = _read_after(path.with_name(f"{path.name}.1"), offset)
     chunk = _read_after(path, 0)
     return LogChunk(rest.data + chunk.data, chunk.end_offset, rest.is_incomplete or chunk.is_incomplete)

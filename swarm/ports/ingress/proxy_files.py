@@ -47,11 +47,11 @@ class ProxyFiles:
         self._write(CONFIG_FILE, text)
 
     def read_map(self) -> dict[str, str]:
-        """Return the entries of the map."""
+        """Return the entries of HAProxy's map file, which holds the routes and access rules."""
         return parse_map(self._read(MAP_FILE))
 
     def write_map(self, entries: Mapping[str, str]) -> None:
-        """Replace the map."""
+        """Replace HAProxy's map file, which holds the routes and access rules."""
         self._write(MAP_FILE, format_map(entries))
 
     def read_bundles(self) -> dict[str, str]:
@@ -70,7 +70,7 @@ class ProxyFiles:
         (self.directory / format_certificate_path(host)).unlink(missing_ok=True)
 
     def write_certificate_list(self, hosts: Iterable[str]) -> None:
-        """Choose the certificates that the next process loads at its start."""
+        """Write the list of certificates (HAProxy's `crt-list`) that the next process loads when it starts."""
         self._write(CERTIFICATE_LIST_FILE, render_certificate_list(hosts))
 
     def read_pending_hosts(self) -> set[str]:
@@ -78,7 +78,9 @@ class ProxyFiles:
         return set(self._read(_PENDING_FILE).split())
 
     def write_pending_hosts(self, hosts: Iterable[str]) -> None:
-        """Record the hosts whose certificates are about to change, in case the daemon dies meanwhile."""
+        """Record the hosts whose certificates are about to change, so that the next daemon can repeat the changes if
+        this one crashes.
+        """
         self._write(_PENDING_FILE, "\n".join(hosts))
 
     def _read(self, name: str) -> str:

@@ -3,9 +3,10 @@
 HAProxy runs as a daemon in its own session, without a master process. Like a plain-process task, it therefore outlives
 the node's daemon, also under the systemd unit, which has `KillMode=process`.
 
-Each start has a name, `NUMBER-TEMPLATE-CONFIG`, from a serial number and two digests. The PID file and the socket carry
-that name. So a later daemon can tell which process is the newest and what it runs, and a command never reaches a
-process that is being replaced.
+Each process has its own PID file and runtime API socket, named `NUMBER-TEMPLATE-CONFIG` after a serial number, the
+digest of the configuration template and the digest of the configuration. From these names, a later daemon can tell
+which process is the newest and which configuration it runs. Because the sockets are separate, a command for the new
+process never reaches the process that is being replaced.
 """
 
 from __future__ import annotations
@@ -37,7 +38,9 @@ kept.
 """
 _PACKAGE_USER = "haproxy"
 _UNASSIGNED_ID = 65533
-"""The user and group ID to use if the package's user is missing. Tasks that run as `nobody` (65534) cannot signal it."""
+"""The user and group ID under which HAProxy runs if the host has no `haproxy` user. The ID differs from that of
+`nobody` (65534), so that tasks that run as `nobody` cannot send signals to HAProxy.
+"""
 _PID_FILE_PATTERN = re.compile(r"(\d+)-(\w+)-(\w+)\.pid")
 _LOG_WRITER_SCRIPT = """
 exec 3<&0; umask 077
@@ -47,10 +50,11 @@ while IFS= read -r line; do
     dd bs=4096 count=1024 >>"$1"
 done <&3 &
 """
-"""Copies the log from a pipe to a file and rotates it, also while the daemon is down. It ends when HAProxy does.
+"""A shell script that copies HAProxy's log from stdin to the file `$1`, and rotates the file once it has `$2` bytes.
+The script keeps running while the daemon is down, and exits when HAProxy closes the pipe.
 
-`dd` copies in bulk, and `read` completes the last line and detects the end. If the disk is slow or full, HAProxy drops
-lines instead of delaying requests.
+`dd` copies in bulk. `read` then copies the rest of the line at which `dd` stopped, so that a rotation never splits a
+line, and detects the end of the input. If the disk is slow or full, HAProxy drops lines instead of delaying requests.
 """
 
 
@@ -71,7 +75,9 @@ class ProxyProcess:
 
     @property
     def is_serving(self) -> bool:
-        """Whether the process accepts connections. The socket of a process that only finishes its requests is removed."""
+        """Whether the process is alive and accepts new connections. When a process is told to finish its requests and
+        exit, its runtime API socket is deleted to mark it as no longer serving.
+        """
         return self.is_alive and self.socket.exists()
 
     @property

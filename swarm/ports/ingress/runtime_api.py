@@ -85,7 +85,9 @@ class RuntimeApi:
         return await self._send(f"show table {COUNTER_TABLE}")
 
     async def _run(self, command: str, payload: str = "", *, expected: str = "") -> str:
-        """Send a command whose reply must begin with `expected`, or be empty if nothing is expected."""
+        """Send a command and return the reply. Raise ProxyError unless the reply begins with `expected`. If `expected`
+        is empty, the reply must be empty too.
+        """
         reply = await self._send(command, payload)
         if not reply.startswith(expected) or (reply and not expected):
             raise ProxyError(f"HAProxy refuses `{' '.join(command.split()[:2])}`: {shorten_reply(reply)}")

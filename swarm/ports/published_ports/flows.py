@@ -25,8 +25,8 @@ and list all flows.
 _ANY_UDP_PORT = b"any"
 """The placeholder for the port in a key that matches all UDP flows to an address."""
 _UNREPLIED_TCP = b"new"
-"""The marker in a key that matches unreplied TCP connections. A port number may follow it; otherwise the key matches
-all ports.
+"""The value that takes the place of the port in an (address, port) lookup key to match TCP connections that have
+received no reply. If a port number is appended, the key matches only that port; otherwise it matches all ports.
 """
 
 

@@ -4,8 +4,8 @@ rules cannot handle.
     python -m swarm.ports.published_ports.relay [ipv6]      # started by the daemon, through `relay_process.py`
 
 The relay is used on nodes without root or `nft`. With `ipv6`, it serves only IPv6 clients, since tasks have only IPv4.
-The task sees this node as the client. The hidden port of a route, such as `"hidden 61000"`, is served only to clients
-on this node's loopback addresses.
+The task sees this node as the client. A hidden port, such as `"hidden 61000"`, is the port through which the node's
+proxy reaches a routed service. It is served only to clients on this node's loopback addresses.
 
 The daemon sends commands over an inherited socket. Each line is a JSON object that maps ports, such as `"tcp 80"`, to
 their new destinations, such as `["127.0.0.1:8080"]`, or to null to stop serving the port. The reply is a line with the
@@ -188,10 +188,11 @@ class UdpSession:
 
 
 def _listen_on_loopback(port: int) -> socket.socket:
-    """Return a socket that listens at every IPv4 loopback address.
+    """Return a socket that listens on `port` at every IPv4 loopback address.
 
-    A socket cannot be bound to a range, so it is bound to the loopback device. Before Linux 5.7 that needs root. The
-    caller must therefore check each connection with `_is_loopback_connection`.
+    A socket cannot be bound to an address range, so this one is bound to 0.0.0.0 and restricted to the loopback device.
+    Before Linux 5.7, that restriction needs root and is skipped without it. The caller must therefore check each
+    connection with `_is_loopback_connection`.
     """
     with close_on_error(socket.socket(socket.AF_INET, socket.SOCK_STREAM)) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
@@ -212,7 +213,9 @@ def _is_loopback_connection(client: trio.SocketStream) -> bool:
 
 
 async def connect_to_hidden_port(host: str, port: int) -> trio.SocketStream:
-    """Connect to a hidden port of another node, with the TTL by which that node recognizes a relay."""
+    """Connect to a route's hidden port on another node. The connection uses the IP time to live `RELAY_TTL`, which that
+    node requires as proof that the packets come directly from a relay and were not forwarded.
+    """
     server = trio.socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     with ExitStack() as on_failure:
         on_failure.enter_context(server)

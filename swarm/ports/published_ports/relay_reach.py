@@ -1,8 +1,9 @@
-"""Finds the nodes whose hidden ports a relay cannot reach.
+"""Finds the nodes whose hidden ports this node's userspace relay cannot reach. Hidden ports are the routing mesh ports
+through which the proxies reach routed services.
 
-A node accepts a relay's connections only over IPv4, and only if no router has lowered the TTL. The routing table does
-not show whether that happens, because some gateways in cloud networks do not lower the TTL. A node behind a gateway is
-therefore probed until it has answered once.
+A node accepts a relay's connections only over IPv4, and only if no router has decremented the packets' TTL. The routing
+table does not show whether that happens, because some gateways in cloud networks leave the TTL unchanged. A node behind
+a gateway is therefore probed until it has accepted one connection.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class RelayReachability:
         self._reachable_hosts &= ports_by_host.keys()
         async with trio.open_nursery() as nursery:
             for host in ports_by_host.keys() - self._reachable_hosts:
-                ports = ports_by_host[host]  # taken in turn, since the task behind a port may not be listening
+                # Try the next port in each round, since the task behind any one port may not be listening.
+                ports = ports_by_host[host]
                 nursery.start_soon(self._probe_host, host, ports[self._rounds % len(ports)])
         self.unreachable_hosts = ports_by_host.keys() - self._reachable_hosts
 

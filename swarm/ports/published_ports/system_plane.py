@@ -142,7 +142,8 @@ class SystemDataPlane:
 
     async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
         async with self._update_lock:
-            # A number that is no longer published must be closed to IPv6 clients before it can become a hidden port.
+            # Close unpublished ports in the IPv6 relay first. This update may reuse such a port number as a route's
+            # hidden port, which external clients must not reach.
             if _list_port_keys(old_content) - _list_port_keys(new_content):
                 await self._update_ipv6_relay()
             more = await change_elements(old_content, new_content)
@@ -283,7 +284,9 @@ class SystemDataPlane:
 
 
 async def _load_table(content: NftMapContent) -> None:
-    """Create or replace the mesh table. If the kernel rejects the timeout policy for hidden ports, omit the policy."""
+    """Create or replace the routing mesh's nftables table. If that fails, retry without the conntrack timeout policy
+    that shortens TIME_WAIT for the routes' hidden ports, because some kernels reject such policies.
+    """
     elements = build_nft_transaction({}, content)
     try:
         await run_tool("nft", "-f", "-", stdin=build_mesh_rules() + elements)

@@ -1,11 +1,15 @@
 """Checks the proxies of the simulated hosts against the store.
 
-`find_proxy_problem` describes the state at rest. `ProxyChecker` checks every change of a proxy, also during faults:
+`find_proxy_problem` checks the proxies once the cluster has converged. `ProxyChecker` checks these invariants after
+every change to a proxy, even during faults:
 
-- A proxy serves only committed states of a host, and never returns to an earlier one. A missing host is a state too,
-  so a proxy cannot lose routes when its daemon restarts or the leader changes.
-- A host is never open while one of its routes has `auth` or `allow`, and never routes to another service's port.
-- Only a node that has been an ingress node gets a state, and a proxy is not stopped while it has routes to serve.
+- For each routed host name, a proxy serves only configurations that were committed to the store, and never returns to
+  an earlier one. Having no routes counts as a configuration, so a proxy must not lose routes when its daemon restarts
+  or the leader changes.
+- A host name is never served without access control while one of its routes has `auth` or `allow`, and its requests
+  never go to another service's port.
+- Only a node that is or has been an ingress node receives routes and keys.
+- A proxy is not stopped while it has routes to serve.
 """
 
 from __future__ import annotations
@@ -31,8 +35,9 @@ from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.sim.machine import SimMachine
 
 LATE_STOP_S = 30.0
-"""Seconds by which the decision to stop a proxy may precede the proxy's start. The decision and the routes reach the
-node on different connections, so they can arrive out of order.
+"""The tolerance, in seconds, for an outdated instruction to stop a proxy. A node may stop its proxy despite having
+routes if it had ceased to serve routes no longer than this before the proxy started. The instruction and the routes
+reach the node on different connections, so they can arrive out of order.
 """
 
 
@@ -72,14 +77,16 @@ def _find_difference(store: Store, node: Node, proxy: MemoryProxy) -> str:
 
 
 class ProxyChecker:
-    """The checker of all changes to the proxies. Create it before the first route, and pass each host to `watch`."""
+    """A checker that verifies the module's invariants after every change to a proxy. Create it before the first route
+    exists, and pass each simulated machine to `watch`.
+    """
 
     def __init__(self, checkers: Checkers) -> None:
         self._checkers = checkers
         self._history: defaultdict[str, list[Site | None]] = defaultdict(lambda: [None])
         """The committed states of each host, in order. None stands for a host without routes."""
         self._hosts_of_port: defaultdict[int, set[str]] = defaultdict(set)
-        """The hosts that the current owner of each hidden port has routed to it."""
+        """For each hidden port, the host names that have been routed to it since it was assigned to its current service."""
         self._port_owners: dict[int, str] = {}
         self._serving: set[NodeId] = set()
         self._served_until: dict[NodeId, float] = {}

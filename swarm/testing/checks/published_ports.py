@@ -62,7 +62,9 @@ def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
 
 
 def _list_hidden_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
-    """Return the running tasks behind each hidden port. A task serves the routes of its own revision."""
+    """Return the running tasks behind each route's hidden port, by port number. A task is behind the ports of the
+    routes in its own revision's spec, which may differ from the service's current spec.
+    """
     routes = [route for service in store.services() for route in service.spec.routes]
     backends: dict[int, list[tuple[Task, Port]]] = {route.hidden_port: [] for route in routes if route.hidden_port}
     for task in store.tasks():

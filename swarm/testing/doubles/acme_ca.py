@@ -31,7 +31,7 @@ from swarm.testing.doubles.internet import SimInternet
 
 HOUR_S, DAY_S = 3600.0, 86_400.0
 LIMITS = {"orders": (300, 3 * HOUR_S), "domain": (50, 7 * DAY_S), "duplicates": (5, 7 * DAY_S), "failures": (5, HOUR_S)}
-"""The size of each token bucket, and the seconds in which it refills."""
+"""The capacity of each rate limit's token bucket, and the seconds that an empty bucket takes to refill."""
 ORDER_LIFETIME_S = 7 * DAY_S
 VALIDATION_S = 0.3
 
@@ -45,7 +45,7 @@ def _encode(data: bytes) -> str:
 
 
 class RefusedError(Exception):
-    """Makes the fake CA answer with a problem document."""
+    """An error that makes the fake CA respond with an ACME problem document (RFC 8555, section 6.7)."""
 
     def __init__(self, status: int, type: str, detail: str, retry_after_s: float = 0.0) -> None:
         self.document = {"type": f"urn:ietf:params:acme:error:{type}", "detail": detail}
@@ -98,7 +98,9 @@ class FakeAcmeCa:
         self.before: Callable[[str], Awaitable[None]] | None = None
         """A hook that gets a request's resource type before the CA handles it. It may raise `RefusedError`."""
         self.after: Callable[[str], Awaitable[None]] | None = None
-        """A hook that runs once a request has taken effect. It may raise `InternetError` to lose the response."""
+        """A hook that is called with a request's resource type after the CA has handled the request. It may raise
+        `InternetError` to simulate a lost response.
+        """
         self.signer = CertificateSigner(now())
         self.accounts: dict[str, FakeAccount] = {}
         self.orders: dict[str, FakeOrder] = {}
@@ -254,7 +256,7 @@ class FakeAcmeCa:
                 raise RefusedError(409, "alreadyReplaced", "The certificate has been replaced")
         self._require_token("failures", f"{host} {account}")
         self._require_token("duplicates", host)
-        if host not in self._issued_hosts:  # renewals are exempt from these two
+        if host not in self._issued_hosts:  # renewals are exempt from the "domain" and "orders" limits
             self._require_token("domain", _get_domain(host))
             self._require_token("orders", account)
             self._take_token("orders", account)

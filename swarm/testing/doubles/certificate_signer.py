@@ -1,4 +1,6 @@
-"""Signs server certificates for tests and for the fake ACME server. Equal calls give equal certificates."""
+"""Signs server certificates for tests and for the fake ACME server. The same sequence of calls always produces the same
+certificates.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ class CertificateSigner:
         key = make_test_key(1 << 200).encode()
         self.root = create_root_certificate(key, bytes(SERIAL_RANDOM_BYTES), now).decode()
         self._key, self._root = load_key(key), x509.load_pem_x509_certificate(self.root.encode())
-        self._serial = 0x7E  # the serial numbers soon need a leading zero byte in DER
+        self._serial = 0x7E  # start near 0x80, so that tests cover serial numbers with a leading zero byte in DER
 
     def issue(self, names: Sequence[str], key: CertificatePublicKeyTypes, start: float, lifetime_s: float) -> str:
         """Return a chain of a new leaf certificate and the root, in PEM format."""

@@ -11,7 +11,7 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 @frozen
 class CertificateView:
-    """The certificate of a host, or the attempts to obtain one. A time that does not apply is 0."""
+    """The status of a host's certificate, or of the attempts to obtain one. A timestamp that does not apply is 0."""
 
     host: str
     is_custom: bool
@@ -57,6 +57,8 @@ class RemoveCertificates(Request[tuple[CertificateView, ...]]):
 @wire_message("certificates.renew", to="certificates", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RenewCertificate(Request[CertificateView]):
-    """Order a host's automatic certificate now, regardless of the renewal time, the backoff and the address check."""
+    """Order a host's automatic certificate now, even if renewal is not due, a retry delay is in effect, or the leader's
+    check of the host's addresses fails. The CA's rate limits still apply.
+    """
 
     host: str

@@ -141,7 +141,9 @@ class UpdateService(Request[ServiceWriteResult]):
     plan_only: bool = False
     message: str = ""
     supports_routes: bool = False
-    """Whether a spec without routes removes the service's routes. An older client drops them when it reads the spec."""
+    """Whether the client knows about routes. An older client drops the routes when it reads a spec, so if this is
+    False, a spec without routes leaves the service's routes unchanged.
+    """
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)
@@ -356,7 +358,9 @@ class UpdateClusterSettings(Request[Cluster]):
     version: Version
     settings: ClusterSettings
     supports_routes: bool = False
-    """Whether default ingress settings replace the stored ones. An older client drops them when it reads the settings."""
+    """Whether the client knows about the ingress settings. An older client drops them when it reads the cluster's
+    settings, so if this is False, default ingress settings in the request leave the stored ones unchanged.
+    """
 
 
 @frozen

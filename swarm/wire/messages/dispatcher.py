@@ -25,7 +25,9 @@ from swarm.wire.registry import NODES, At, Lane, wire_message
 NOT_A_MEMBER_MESSAGE = (
     "is not a member of this cluster; to add the host again, run `swarm leave --force` on it and rejoin with a token"
 )
-"""The end of the error for a node that is not in the store, such as one that joined after a restored backup was taken."""
+"""The error message, after the prefix `node ID`, for a node that is not in the store. This happens, for example, if the
+cluster was restored from a backup that was taken before the node joined.
+"""
 CLONE_DETAIL_KEY = "copy_of"
 """The key of the error detail that is set when the caller is a clone of another node. Its value is the location of the
 original node.

@@ -20,13 +20,17 @@ class FollowIngress(Subscribe[IngressUpdate]):
     subscription_id: str
     """A random ID, which keeps a late confirmation from being applied to another subscription."""
     digest: bytes = field(default=b"", repr=False)
-    """The digest of the node's last checkpoint. If it is still current, no hosts are sent again."""
+    """The digest of all routed hosts from the last `IngressCheckpoint` that the node received, or empty if there was
+    none. If the digest is still current, the leader does not send the hosts again.
+    """
 
 
 @wire_message("ingress.confirm", to="ingress", at=At.LEADER, roles=NODES)
 @frozen
 class ConfirmIngress(Request[None]):
-    """Confirm that the calling node's proxy and routing mesh serve the checkpoint with this sequence number."""
+    """Confirm that the calling node's proxy and routing mesh have applied all of the leader's changes up to `sequence`,
+    which comes from an `IngressCheckpoint`.
+    """
 
     subscription_id: str
     sequence: int

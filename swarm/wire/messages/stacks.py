@@ -42,7 +42,9 @@ class DeployStack(Request[DeployResult]):
     upload: str = ""
     """The ID under which `UploadStackFragment` sent the rest of a large declaration."""
     supports_routes: bool = False
-    """Whether a declaration without routes removes the stack's routes. An older client ignores `x-routes`."""
+    """Whether the client knows about routes. An older client ignores `x-routes`, so if this is False, a declaration
+    without any routes is rejected if one of its services currently has routes.
+    """
 
 
 @frozen

@@ -24,7 +24,9 @@ class TrafficReport:
 @wire_message("traffic.get", to="traffic", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class GetTraffic(Request[TrafficReport]):
-    """Get each route's rates over the last few seconds. Without a recent request, the reply waits for two samples."""
+    """Get each route's request rate, error rates and latency over the last few seconds. Rates need two samples of the
+    proxies' counters, so the reply takes about a second longer if no client has asked recently.
+    """
 
 
 @frozen

@@ -68,7 +68,9 @@ def _describe_store_change(action: str, *names: str, detail: str = "", is_dry_ru
 
 
 def _describe_certificate_change(action: str, *hosts: str) -> AuditOperation:
-    """Describe a change to certificates. An argument that is not a host name may be a key, and is left out."""
+    """Describe a change to certificates. An argument that is not a valid host name is left out of the audit log,
+    because it may be a private key that was passed by mistake.
+    """
     return _describe_store_change(action, *[host for host in hosts if not find_host_problem(host)])
 
 

@@ -105,7 +105,9 @@ async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> N
 
 
 def _complete_settings(view: StoreView, request: api.UpdateClusterSettings) -> ClusterSettings:
-    """Return the requested settings, with the stored ingress settings if the client is too old to send them back."""
+    """Return the cluster settings to store. A client that predates routes omits the ingress settings from its request,
+    so the stored ingress settings are kept in that case.
+    """
     if request.supports_routes or request.settings.ingress != IngressSettings():
         return request.settings
     return evolve(request.settings, ingress=lookup.require_cluster(view).settings.ingress)

@@ -129,7 +129,8 @@ class ServiceWriteHandlers(ClusterHandlers):
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
         spec = force_redeployed_job(service, spec)
         written = await self._cluster.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
-        # `docker stack deploy` ignores `x-routes`, so it removes routes that the file appears to have.
+        # Warn if the update removes all routes. `docker stack deploy` ignores `x-routes`, so it removes the routes even
+        # though the Compose file still lists them.
         removal = ROUTES_REMOVED_NOTE if service.spec.routes and not spec.routes else ""
         inactive = STORED_LABEL_NOTE if ROUTES_LABEL in spec.labels else ""
         return json_response({"Warnings": [*filter(None, [note, removal, inactive]), *written.warnings] or None})

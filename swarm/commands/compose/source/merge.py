@@ -102,9 +102,11 @@ def _deduplicate(items: list[Value], key: str) -> list[Value]:
 
 
 def _merge_routes(base: Value, override: Value) -> list[Value]:
-    """Append the routes of `override`, each of which replaces the route of `base` with the same host and path.
+    """Return the routes of `base` followed by the routes of `override`. A route in `override` replaces the route in
+    `base` that has the same host and path.
 
-    Duplicates within one file are kept, so that they are reported. Dropping one could drop its access rules.
+    Duplicates within one file are kept, so that they are reported as errors later. Silently dropping a duplicate could
+    drop its access rules.
     """
     earlier, later = (value if isinstance(value, list) else [value] for value in (base, override))
     replaced = {_get_route_key(item) for item in later} - {None}
@@ -116,9 +118,9 @@ def _merge_routes(base: Value, override: Value) -> list[Value]:
 
 
 def _inherit_access_rules(earlier: Value, later: Value) -> Value:
-    """Return the route `later` with the `auth` and `allow` of the route that it replaces, unless it has these keys itself.
+    """Return the route `later`, adding the `auth` and `allow` keys of the replaced route `earlier` where `later` lacks them.
 
-    A file that only changes a route's port must not leave the host unprotected.
+    An override file that only changes a route's port must not leave the host unprotected.
     """
     old, new = _convert_route_to_mapping(earlier), _convert_route_to_mapping(later)
     if old is None or new is None:

@@ -43,7 +43,7 @@ export class Detail {
   show() {
     const row = this.cluster.at(this.view, this.id);
     if (!row) {
-      // Routes load after the view has opened, so a missing one may still come.
+      // Routes load after the view has opened, so the route may not have arrived yet.
       if (this.view === "routes" && !this.cluster.routes.size) return this.#part("head", "", this.cluster.routesNote, () => [el("p", { className: "dim" }, this.cluster.routesNote)]);
       this.title.textContent ||= "Not found";
       this.#part("head", "", "gone", () => [el("p", { className: "dim" }, "It is no longer in the cluster.")]);

@@ -16,7 +16,7 @@ export function pollRoutes(cluster, draw) {
         cluster.routesNote = "There are no routes.";
       } catch (error) {
         if (stop.signal.aborted) return;
-        cluster.routes = new Map(); // old rates would look current
+        cluster.routes = new Map(); // clear the rows, so that outdated rates are not shown as current
         cluster.routesNote = error.message;
       }
       draw();
