@@ -105,7 +105,9 @@ def _check_host_limits(view: StoreView, service: Service, deployer: User | None,
     added = sum(host not in routed for host in claimed_hosts)
     stored = view.service(service.id)
     own = {route.host for route in service.spec.routes}
-    removed = 0 if stored is None else len({route.host for route in stored.spec.routes} - own)
+    dropped = set() if stored is None else {route.host for route in stored.spec.routes} - own
+    # A dropped host still counts toward the limits if another service routes it.
+    removed = sum(all(use.service_id == service.id for use in view.routes.list_uses(host)) for host in dropped)
     total = len(routed) + added - removed
     if added <= removed or total <= HOSTS_PER_DEPLOYER_MAX:
         return

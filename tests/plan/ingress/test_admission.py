@@ -26,6 +26,7 @@ from swarm.plan.requests.settings import update_settings
 from swarm.plan.requests.transactions import check_manager_versions
 from swarm.wire.messages.stacks import DeployStack
 from tests.plan.ingress.admission_world import ANNA, BOB, ROLLS_BACK, RouteWorld, expect_refusal, make_spec
+from tests.plan.stacks.world import OPERATOR
 
 
 @pytest.fixture
@@ -141,6 +142,22 @@ def test_number_of_hosts_is_limited(world: RouteWorld, monkeypatch: pytest.Monke
     world.put("web", "c.test:80")
     assert "the cluster would route 5 hosts" in world.refuse("api", "d.test:80")
     world.put("web", "d.test:80")
+
+
+@pytest.mark.parametrize(
+    ("by", "cluster_limit", "refusal"),
+    [(ANNA, 9, "anna would route 3 hosts"), (ANNA, 2, "cluster would route 3"), (OPERATOR, 2, "cluster would route 3")],
+)
+def test_dropped_host_counts_toward_the_limits_while_another_service_routes_it(
+    world: RouteWorld, monkeypatch: pytest.MonkeyPatch, by: str, cluster_limit: int, refusal: str
+) -> None:
+    monkeypatch.setattr(route_requests, "HOSTS_PER_DEPLOYER_MAX", 2)
+    monkeypatch.setattr(route_requests, "HOSTS_MAX", cluster_limit)
+    world.put("shop_api", "shop.example.com/x:80", "a.test:80", "a.test/x:80", by=by)
+    assert refusal in world.refuse("shop_api", "new.test:80", "a.test:80", by=by)
+    assert refusal in world.refuse("shop_api", "new.test:80", "b.test:80", by=by)
+    # Only this service routes a.test, so it may exchange that host for another.
+    world.put("shop_api", "shop.example.com/x:80", "new.test:80", by=by)
 
 
 # --- conflicts -----------------------------------------------------------------------------------------------------
