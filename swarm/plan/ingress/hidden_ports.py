@@ -7,6 +7,8 @@ A task serves the hidden ports of its own revision, so the choice of numbers dec
 2. Which tasks a route reaches during an update. A route whose target port changes keeps its hidden port, so it reaches
    the old tasks at the old target port and the new tasks at the new one. No other route may start using that hidden
    port, because a public host would then reach the old tasks' old target port, which may be a private one.
+   A route whose protocol changes is treated like a new route, so it reaches only the tasks that have its new target
+   port. If the target port stays the same, these include the old tasks.
 
 A hidden port belongs to a service for as long as one of its stored revisions uses it, which covers all tasks and
 rollback targets. A node that has lost contact with the managers may keep using the port after that. Released ports are
@@ -62,6 +64,9 @@ def _inherit_numbers(old_spec: ServiceSpec, spec: ServiceSpec, routes: Collectio
     """Return the hidden port of each route that keeps the one that `old_spec` uses for the same host and path."""
     old_routes = {(route.host, route.path): route for route in old_spec.routes if route.hidden_port}
     pairs = [(route, old) for route in routes if (old := old_routes.get((route.host, route.path))) is not None]
+    # The proxies speak one protocol to all tasks behind a route, and an old task's old target port may not understand
+    # the new one.
+    pairs = [(route, old) for route, old in pairs if route.protocol is old.protocol]
     numbers = {route: old.hidden_port for route, old in pairs if route.port == old.port}
     targets = {number: route.port for route, number in numbers.items()}
     moved = [(route, old) for route, old in pairs if route.port != old.port]

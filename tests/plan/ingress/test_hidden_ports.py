@@ -15,7 +15,7 @@ from swarm.model.states import PublishMode, UpdateState
 from swarm.plan.ingress import hidden_ports
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.requests import routes as route_requests
-from tests.plan.ingress.admission_world import ANNA, BOB, RouteWorld, make_spec
+from tests.plan.ingress.admission_world import ANNA, BOB, ROLLS_BACK, RouteWorld, make_spec
 from tests.plan.world import preview
 
 
@@ -38,6 +38,7 @@ def test_routes_to_one_port_share_a_number_and_client_values_are_ignored() -> No
     [
         ("c.test:80", "b.test/x:81"),
         ("a.test:81", "b.test:80"),
+        ("a.test:81,protocol=h2c", "b.test:80"),
         ("a.test:81", "b.test:81", "c.test:80"),
         ("a.test:80,allow=10.0.0.0/8,tls=off", "www.a.test,redirect=a.test"),
         (),
@@ -95,6 +96,52 @@ def test_route_keeps_its_number_when_its_port_changes_and_on_rollback() -> None:
     assert world.list_numbers("web") == numbers
     world.roll_back()
     assert list_hidden_ports(world.service().spec) == (Port(80, numbers[0], mode=PublishMode.INGRESS),)
+
+
+@pytest.mark.parametrize("image", ["app:1", "app:2"])
+@pytest.mark.parametrize("others", [(), ("b.test:80",)])
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_route_gets_another_number_when_its_port_and_protocol_change(
+    image: str, others: tuple[str, ...], is_finished: bool
+) -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80", *others)
+    numbers = world.list_numbers("web")
+    (world.converge if is_finished else world.put)("web", "a.test:9000,protocol=h2c", *others, image=image)
+    changed, *unchanged = world.list_numbers("web")
+    assert changed not in numbers and unchanged == numbers[1:]
+    world.roll_back()
+    assert world.list_numbers("web") == numbers
+
+
+def test_automatic_rollback_of_a_new_port_and_protocol_restores_the_number() -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80", update=ROLLS_BACK)
+    routes = world.service().spec.routes
+    world.broken.add("app:2")
+    world.converge("web", "a.test:9000,protocol=h2c", image="app:2", update=ROLLS_BACK)
+    assert world.service().spec.routes == routes
+
+
+def test_new_protocol_does_not_reach_the_old_port_of_an_unfinished_update() -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80")
+    numbers = world.list_numbers("web")
+    world.put("web", "a.test:9000", image="app:2")
+    world.put("web", "a.test:9000,protocol=h2c", image="app:2")
+    assert world.list_numbers("web") != numbers
+
+
+@pytest.mark.parametrize("image", ["app:1", "app:2"])
+def test_route_keeps_its_number_when_only_its_protocol_changes(image: str) -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80")
+    numbers, tasks = world.list_numbers("web"), world.running_ids()
+    world.converge("web", "a.test:80,protocol=h2c", image=image)
+    assert world.list_numbers("web") == numbers
+    assert (world.running_ids() == tasks) == (image == "app:1")
+    world.roll_back()
+    assert world.list_numbers("web") == numbers
 
 
 @pytest.mark.parametrize("is_one_step", [True, False])
