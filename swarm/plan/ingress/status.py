@@ -67,6 +67,8 @@ class RouteAssessor:
         self._now = now
         self._list_pending_nodes = list_pending_nodes
         self._hosts: dict[str, _HostFacts] = {}
+        self._is_port_served: dict[int, bool] = {}
+        """Whether a task accepts requests, for the hidden port of each primary route that has a canary."""
 
     @cached_property
     def health(self) -> IngressHealth:
@@ -85,18 +87,21 @@ class RouteAssessor:
         """
         statuses: list[RouteStatus] = []
         for service in tuple(services):
-            task_problems: dict[int, list[RouteProblem]] = {0: []}  # by hidden port; a redirect needs no task
+            # Keyed by hidden port and fallback service. A redirect has neither, and needs no task.
+            task_problems: dict[tuple[int, str], list[RouteProblem]] = {(0, ""): []}
             for route in service.spec.routes:
-                if route.hidden_port not in task_problems:
-                    task_problems[route.hidden_port] = [
-                        *self._check_tasks(service, route),
+                facts = self._get_host_facts(route.host)
+                if facts is None or route.path not in facts.serving:
+                    continue
+                fallback = self._find_fallback(route, *facts.serving[route.path])
+                if (key := (route.hidden_port, fallback)) not in task_problems:
+                    task_problems[key] = [
+                        *self._check_tasks(service, route, fallback),
                         *self._check_hidden_port(service, route),
                     ]
-                facts = self._get_host_facts(route.host)
-                if facts is not None and route.path in facts.serving:
-                    statuses.append(self._assess_route(service, route, facts, task_problems[route.hidden_port]))
-                    if len(statuses) % ROUTES_PER_SLICE == 0:
-                        yield
+                statuses.append(self._assess_route(service, route, facts, task_problems[key]))
+                if len(statuses) % ROUTES_PER_SLICE == 0:
+                    yield
         return sorted(statuses, key=lambda status: (status.host, status.path, status.share, status.service))
 
     def find_pending_removals(self, services: Iterable[Service]) -> list[RouteProblem]:
@@ -165,8 +170,26 @@ class RouteAssessor:
             yield RouteProblem(ProblemKind.NODE_PENDING, Severity.PENDING, text)
 
     # --- tasks -----------------------------------------------------------------------------------------------------
-    def _check_tasks(self, service: Service, route: Route) -> Iterator[RouteProblem]:
-        """Yield a problem if no running task serves the route, or if some tasks accept no connections on its target port."""
+    def _find_fallback(self, route: Route, primary: RouteUse, canary: RouteUse | None) -> str:
+        """Return the name of the service that answers the route's requests while the route has no task, or an empty string.
+
+        Only a canary has such a service: the proxies send its share to the primary route, which must have a working task.
+        """
+        if canary is None or canary.route != route or (service := self._view.service(primary.service_id)) is None:
+            return ""
+        port = primary.route.hidden_port
+        if port not in self._is_port_served:
+            tasks = self._iter_serving_tasks(service, primary.route)
+            self._is_port_served[port] = any(
+                (task.id, target) not in node.description.closed_ports for task, node, target in tasks
+            )
+        return primary.service_name if self._is_port_served[port] else ""
+
+    def _check_tasks(self, service: Service, route: Route, fallback: str) -> Iterator[RouteProblem]:
+        """Yield a problem if no running task serves the route, or if some tasks accept no connections on its target port.
+
+        `fallback` is the result of `_find_fallback`.
+        """
         serving = 0
         closed: list[tuple[Task, int]] = []
         for task, node, port in self._iter_serving_tasks(service, route):
@@ -174,7 +197,7 @@ class RouteAssessor:
             if (task.id, port) in node.description.closed_ports:
                 closed.append((task, port))
         if not serving:
-            yield self._explain_missing_tasks(service)
+            yield self._explain_missing_tasks(service, fallback)
         elif closed:
             overdue = [it for it in closed if self._now - get_start_time(it[0]) >= LISTEN_GRACE_S]
             (task, port), *others = overdue or closed
@@ -214,18 +237,20 @@ class RouteAssessor:
             if ports[task.revision]:
                 yield task, node, ports[task.revision]
 
-    def _explain_missing_tasks(self, service: Service) -> RouteProblem:
+    def _explain_missing_tasks(self, service: Service, fallback: str) -> RouteProblem:
         name = service.spec.name
+        effect = f"service {fallback} gets its share of the requests" if fallback else "its requests get status 503"
         if service.spec.mode == Replicated(0):
-            return RouteProblem(
-                ProblemKind.STOPPED, Severity.NOTE, f"{name} is scaled to 0, so its requests get status 503"
-            )
+            return RouteProblem(ProblemKind.STOPPED, Severity.NOTE, f"{name} is scaled to 0, so {effect}")
         is_new = self._now - get_revision_time(self._view, service) < TASK_START_GRACE_S
         tasks = self._view.tasks_of_service(service.id)
         has_failed = any(task.is_live and (task.restarts or task.status.error) for task in tasks)
         has_ended = bool(tasks) and all(task.status.state.is_terminal for task in tasks)
         if is_new and not has_failed and not has_ended:
             return RouteProblem(ProblemKind.NO_TASK, Severity.PENDING, f"{name} has no running task for its route yet")
+        if fallback:
+            text = f"{name} has no running task for its route: after ten seconds, {effect}"
+            return RouteProblem(ProblemKind.NO_TASK, Severity.WARNING, text)
         text = f"{name} has no running task for its route: requests wait ten seconds, then get status 503"
         return RouteProblem(ProblemKind.NO_TASK, Severity.OUTAGE, text)
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from attrs import evolve
 
 from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NodeId, RevisionNumber
-from swarm.model.specs import HealthCheck, RestartPolicy, Route
+from swarm.model.specs import HealthCheck, RestartPolicy, Route, RouteProtocol
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.plan.doctor.route_findings import FINDINGS_PER_KIND_MAX
 from swarm.plan.ingress.progress import CERTIFICATE_WAIT_S, PROBLEMS_MAX, STARTUP_WAIT_S, URLS_MAX
@@ -125,6 +127,53 @@ def test_route_is_unavailable_as_soon_as_its_only_task_has_ended_for_good() -> N
     world.report(world.running("once")[0].id, TaskState.COMPLETE)
     world.pass_time(1)
     assert world.list_routes(world.service("once"))[0].state == "unavailable"
+
+
+def make_canary_world(**primary_fields: Any) -> RouteWorld:
+    """Return a world in which `shop` is the canary of the service `app`, and the only service on the path /own."""
+    world = RouteWorld(evolve(ROUTE, share=10), evolve(ROUTE, path="/own"))
+    world.add_service("app", evolve(ROUTE, hidden_port=61_001, **primary_fields))
+    world.issue_certificate()
+    world.pass_time(120)
+    return world
+
+
+def list_shop_problems(world: RouteWorld) -> list[tuple[str, str]]:
+    """Return the state and the last problem of each route of `shop`."""
+    return [(route.state, route.problems[-1].text) for route in world.list_routes(world.service("shop"))]
+
+
+def test_stopped_canary_leaves_its_share_to_the_primary() -> None:
+    world = make_canary_world()
+    world.scale(0, "shop")
+    world.run()
+    assert list_shop_problems(world) == [
+        ("stopped", "shop is scaled to 0, so service app gets its share of the requests"),
+        ("stopped", "shop is scaled to 0, so its requests get status 503"),
+    ]
+
+
+def test_crashed_canary_is_not_an_outage() -> None:
+    world = make_canary_world()
+    world.broken.add("1")
+    world.report(world.running("shop")[0].id, TaskState.FAILED)
+    world.pass_time(20)
+    assert list_shop_problems(world) == [
+        ("degraded", "shop has no running task for its route: after ten seconds, service app gets its share of the requests"),
+        ("unavailable", "shop has no running task for its route: requests wait ten seconds, then get status 503"),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("cause", ["stopped", "port-closed", "other-protocol"])
+def test_stopped_canary_names_no_primary_that_cannot_take_its_share(cause: str) -> None:
+    world = make_canary_world(protocol=RouteProtocol.H2C if cause == "other-protocol" else RouteProtocol.HTTP)
+    if cause == "stopped":
+        world.scale(0, "app")
+    elif cause == "port-closed":
+        world.describe_nodes("w1 w2", closed_ports=((world.running("app")[0].id, 8000),))
+    world.scale(0, "shop")
+    world.run()
+    assert list_shop_problems(world)[0] == ("stopped", "shop is scaled to 0, so its requests get status 503")
 
 
 def test_wait_without_patience_never_fails() -> None:
