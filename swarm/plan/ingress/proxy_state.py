@@ -73,8 +73,9 @@ class ProxyState:
     certificates: Mapping[str, ServerCertificate] = field(factory=dict)
     """The certificates by host, which may be a wildcard."""
     empty_ports: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds, or that another program has bound. Requests for them get
-    status 503 at once.
+    """The hidden ports that have had no task for ten seconds, or that the node's relay cannot serve: another program has
+    bound the port, or the relay can reach none of the tasks' nodes. Requests for these ports get status 503 at once,
+    except that a canary's share goes to its primary route.
     """
 
 
