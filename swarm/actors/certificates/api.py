@@ -7,6 +7,7 @@ from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Transaction
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import requests, steps
+from swarm.plan.ingress.certificate_health import is_certificate_in_use
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import certificates as api
@@ -61,7 +62,7 @@ def _build_view(view: StoreView, record: HostCertificate) -> api.CertificateView
     return api.CertificateView(
         host=record.host,
         is_custom=record.is_custom,
-        is_used=steps.is_in_use(view, record) if record.chain else True,
+        is_used=is_certificate_in_use(view, record) if record.chain else True,
         is_ordering=record.is_requested or (record.order is not None and not record.next_attempt_at),
         issuer=record.issuer,
         not_before=record.not_before,

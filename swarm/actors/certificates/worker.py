@@ -27,6 +27,7 @@ from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import orders, steps
 from swarm.plan.certificates.address_check import CHECK_INTERVAL_S, drop_private_addresses, evaluate_probes
@@ -169,7 +170,7 @@ class CertificateWorker:
 
     # --- the account -----------------------------------------------------------------------------------------------
     def _get_client(self) -> AcmeClient:
-        settings, client = steps.get_settings(self._view()), self._client
+        settings, client = get_ingress_settings(self._view()), self._client
         if client is None or (client.directory_url, client.roots) != (settings.acme_url, settings.acme_root):
             client = AcmeClient(self._ports.internet, settings.acme_url, settings.acme_root, self._clock.observe)
             self._client, self._synchronize_at = client, 0.0
@@ -251,7 +252,7 @@ class CertificateWorker:
         """Return the addresses that the leader may probe. Private and loopback addresses that do not belong to a node
         are dropped, unless the cluster uses a private CA (`--acme-root`).
         """
-        if not addresses or steps.get_settings(self._view()).acme_root:
+        if not addresses or get_ingress_settings(self._view()).acme_root:
             return addresses
         return drop_private_addresses(addresses, self._list_node_addresses())
 
@@ -259,7 +260,7 @@ class CertificateWorker:
         """Resolve the host, and test whether its addresses answer an HTTP-01 challenge. Return the tested addresses and
         the problem that would probably make the CA's validation fail, or None in its place if no problem was found.
         """
-        internet, http_port = self._ports.internet, steps.get_settings(self._view()).http_port
+        internet, http_port = self._ports.internet, get_ingress_settings(self._view()).http_port
         proxy_problem = await self._ports.wait_for_proxies(host)
         resolved = await probes.resolve_host(internet, host)
         addresses = self._filter_addresses(resolved)
@@ -361,7 +362,7 @@ class CertificateWorker:
         the transaction to record the failure.
         """
         caa_identity = "" if client.directory is None else client.directory.caa_identity
-        problem = explain_acme_error(error, host, caa_identity, steps.get_settings(self._view()).http_port)
+        problem = explain_acme_error(error, host, caa_identity, get_ingress_settings(self._view()).http_port)
         if problem.text != steps.get_record(self._view(), host).problem:
             log.warning("cannot obtain a certificate for %s: %s", host, error.text)
         return lambda view, now: orders.record_failure(

@@ -13,6 +13,7 @@ from swarm.ca.server_certificates import ValidCertificate
 from swarm.model.certificates import AcmeOrder, CertificateProblem, HostCertificate
 from swarm.model.changes import Transaction
 from swarm.model.ids import NEVER, Instant
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import rate_limits
 from swarm.plan.certificates.problems import AcmeError, Problem, describe_redirect_loop, sanitize_text
@@ -23,7 +24,6 @@ from swarm.plan.certificates.steps import (
     clear_attempts,
     compute_ca_digest,
     get_record,
-    get_settings,
     save_record,
     set_problem,
 )
@@ -60,7 +60,7 @@ def should_order(record: HostCertificate, problem: Problem | None, now: Instant)
 
 
 def _mark_failing(view: StoreView, record: HostCertificate, now: Instant) -> HostCertificate:
-    digest = compute_ca_digest(get_settings(view))
+    digest = compute_ca_digest(get_ingress_settings(view))
     return evolve(record, failing_since=record.failing_since or now, ca_digest=digest, is_requested=False)
 
 
@@ -109,7 +109,7 @@ def start_order(
     `key` is the private key of the future certificate. `problem` is the result of the address check, or None if it
     passed.
     """
-    record, settings = get_record(view, host), get_settings(view)
+    record, settings = get_record(view, host), get_ingress_settings(view)
     url = settings.acme_url
     if problem is None:
         record = _apply_passed_check(record)

@@ -13,10 +13,12 @@ from swarm.model.changes import Change, Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, Instant
 from swarm.model.ingress.names import find_host_problem
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.plan.certificates import steps
 from swarm.plan.certificates.orders import set_certificate
+from swarm.plan.ingress.certificate_health import has_tls_route
 
 CUSTOM_CERTIFICATES_MAX = 10_000
 """The maximum number of custom certificates. Every manager keeps them in memory."""
@@ -81,9 +83,9 @@ def request_renewal(view: StoreView, host: str, now: Instant) -> Transaction:
     if (custom := view.certificates.find_custom(host)) is not None:
         hint = f"replace it with `swarm cert set`, or run `swarm cert rm '{custom.host}'` to get automatic ones"
         raise SwarmError(ErrorCode.PRECONDITION, f"{host} has a custom certificate", {"hint": hint})
-    if not steps.is_routed_with_tls(view, host):
+    if not has_tls_route(view, host):
         hint = "`swarm route ls` lists the routes"
         raise SwarmError(ErrorCode.NOT_FOUND, f"no route serves {host} over HTTPS", {"hint": hint})
-    if reason := steps.find_unorderable_reason(host, steps.get_settings(view).acme_url):
+    if reason := steps.find_unorderable_reason(host, get_ingress_settings(view).acme_url):
         raise SwarmError(ErrorCode.PRECONDITION, reason)
     return steps.save_record(view, evolve(steps.get_record(view, host), is_requested=True), now)

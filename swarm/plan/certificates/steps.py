@@ -25,9 +25,11 @@ from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import NEVER, Instant
 from swarm.model.specs import IngressSettings
 from swarm.model.specs.routes import LETS_ENCRYPT_URL
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates.problems import Problem
 from swarm.plan.certificates.rate_limits import HOUR_S, get_failure_limit, take_tokens
+from swarm.plan.ingress.certificate_health import has_tls_route, is_certificate_in_use
 
 CLOCK_TOLERANCE_S = 600.0
 """Seconds by which a record's `changed_at` may lie in the future. Beyond that, the record is assumed to have been
@@ -59,17 +61,9 @@ class HostStep:
     """The changes of an `UPDATE_RECORD` step."""
 
 
-def get_settings(view: StoreView) -> IngressSettings:
-    return IngressSettings() if view.cluster is None else view.cluster.settings.ingress
-
-
 def compute_ca_digest(settings: IngressSettings) -> str:
     """Return a digest of the ACME URL, the ACME root certificates and the HTTP port. Changing one may fix a failed order."""
     return hashlib.sha256(f"{settings.acme_url} {settings.http_port} {settings.acme_root}".encode()).hexdigest()[:16]
-
-
-def is_routed_with_tls(view: StoreView, host: str) -> bool:
-    return any(use.route.has_tls for use in view.routes.list_uses(host))
 
 
 def find_unorderable_reason(host: str, directory_url: str) -> str:
@@ -84,9 +78,9 @@ def find_unorderable_reason(host: str, directory_url: str) -> str:
 def needs_automatic_certificate(view: StoreView, host: str) -> bool:
     """Return True if the leader orders and renews the host's certificate."""
     return (
-        is_routed_with_tls(view, host)
+        has_tls_route(view, host)
         and view.certificates.is_automatic(host)
-        and not find_unorderable_reason(host, get_settings(view).acme_url)
+        and not find_unorderable_reason(host, get_ingress_settings(view).acme_url)
     )
 
 
@@ -147,7 +141,7 @@ def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
         abandonment = abandon_order(view, record, now) if wanted.order is None else ()
         return HostStep(StepKind.UPDATE_RECORD, changes=(*save_record(view, wanted, now), *abandonment))
     if not is_automatic:
-        is_served = is_routed_with_tls(view, host) and view.certificates.find_covering(host) is not None
+        is_served = has_tls_route(view, host) and view.certificates.find_covering(host) is not None
         kind = StepKind.MONITOR if is_served and not host.startswith("*.") else StepKind.WAIT
         # Check an expired certificate every hour, so that it is deleted once no route uses it.
         until = record.not_after if now < record.not_after else now + HOUR_S
@@ -155,7 +149,7 @@ def decide_step(view: StoreView, host: str, now: Instant) -> HostStep:
     is_backing_off = now < record.next_attempt_at and not record.is_requested
     if record.order is not None:
         return HostStep(StepKind.WAIT, record.next_attempt_at) if is_backing_off else HostStep(StepKind.CONTINUE_ORDER)
-    is_current = record.directory_url == get_settings(view).acme_url and now < record.renew_at
+    is_current = record.directory_url == get_ingress_settings(view).acme_url and now < record.renew_at
     if is_current and not record.is_requested and not record.failing_since:
         return HostStep(StepKind.MONITOR, record.renew_at)
     if is_backing_off and not record.awaits_check:
@@ -169,7 +163,7 @@ def _reconcile_attempts(view: StoreView, record: HostCertificate, now: Instant) 
     A backoff is obsolete if the ACME settings have changed, if the host was not eligible for a certificate before, or
     if the record was written by a leader whose clock was ahead.
     """
-    settings = get_settings(view)
+    settings = get_ingress_settings(view)
     has_other_ca = record.ca_digest not in ("", compute_ca_digest(settings))
     was_unorderable = record.problem_kind is CertificateProblem.NEEDS_CUSTOM and not record.ca_digest
     if has_other_ca or was_unorderable:
@@ -185,17 +179,17 @@ def _reconcile_unordered(view: StoreView, record: HostCertificate, now: Instant)
     Its order and backoff are cleared, and its certificate is dropped if it is automatic, expired and unused. A host
     that is routed with TLS and has no custom certificate gets the problem `NEEDS_CUSTOM`.
     """
-    host, is_routed = record.host, is_routed_with_tls(view, record.host)
+    host, is_routed = record.host, has_tls_route(view, record.host)
     record = clear_attempts(record)
     if not is_routed:
         record = set_problem(record, None)
     # The certificate may only appear expired because the clock is wrong. So keep it if a routed host uses it, or if it
     # is a custom certificate, which the cluster cannot obtain again.
-    if record.chain and not record.is_custom and record.not_after <= now and not is_in_use(view, record):
+    if record.chain and not record.is_custom and record.not_after <= now and not is_certificate_in_use(view, record):
         kept = HostCertificate(host, changed_at=record.changed_at, version=record.version)
         record = evolve(kept, problem=record.problem, problem_kind=record.problem_kind)
     if is_routed and view.certificates.find_custom(host) is None:
-        reason = find_unorderable_reason(host, get_settings(view).acme_url)
+        reason = find_unorderable_reason(host, get_ingress_settings(view).acme_url)
         return set_problem(record, Problem(CertificateProblem.NEEDS_CUSTOM, reason))
     return record
 
@@ -212,15 +206,9 @@ def list_surplus_certificates(view: StoreView) -> list[Delete]:
     `UNROUTED_CERTIFICATES_MAX`. The certificates that expire first are deleted.
     """
     automatic = (each for each in view.certificates.all() if each.chain and not each.is_custom)
-    unrouted = [each for each in automatic if not is_routed_with_tls(view, each.host)]
+    unrouted = [each for each in automatic if not has_tls_route(view, each.host)]
     unrouted.sort(key=lambda each: each.not_after)
     return [Delete(Kind.CERTIFICATE, each.host, each.version) for each in unrouted[:-UNROUTED_CERTIFICATES_MAX]]
-
-
-def is_in_use(view: StoreView, record: HostCertificate) -> bool:
-    """Return True if the proxies present this certificate for a routed host."""
-    hosts = (host for host in list_covered_hosts(view, record.host) if is_routed_with_tls(view, host))
-    return any(each is not None and each.host == record.host for each in map(view.certificates.find_covering, hosts))
 
 
 def list_covered_hosts(view: StoreView, name: str) -> list[str]:

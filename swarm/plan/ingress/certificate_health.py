@@ -55,7 +55,9 @@ def is_certificate_in_use(view: StoreView, certificate: HostCertificate) -> bool
     """Return True if the proxies present the certificate for a routed host."""
     name = certificate.host
     hosts = (host for host in view.routes.list_hosts() if to_wildcard(host) == name) if "*" in name else (name,)
-    return any(view.certificates.find_covering(host) is certificate and has_tls_route(view, host) for host in hosts)
+    presented = (view.certificates.find_covering(host) for host in hosts if has_tls_route(view, host))
+    # Compare by name, because `certificate` may be an updated copy of the stored record.
+    return any(each is not None and each.host == name for each in presented)
 
 
 def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[CertificateState, list[RouteProblem]]:

@@ -16,6 +16,7 @@ from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Updat
 from swarm.model.ids import ClusterId, Instant, ServiceId
 from swarm.model.objects import Cluster, JoinTokens, Service
 from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.store import Store
 from swarm.plan.certificates import steps
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, Site
@@ -67,7 +68,7 @@ class Harness:
         return Instant(self.clock.epoch_s + trio.current_time())
 
     def _get_proxy_state(self) -> ProxyState:
-        settings = steps.get_settings(self.store)
+        settings = get_ingress_settings(self.store)
         account = self.store.certificates.get_account(settings.acme_url)
         thumbprint = "" if account is None else account.thumbprint
         return ProxyState(ProxySettings(settings.http_port, thumbprint=thumbprint), _StoredSites(self.store))
