@@ -6,11 +6,11 @@
 |---|---|---|
 | `deploy` | seconds from `stack deploy` until all nodes serve the stack with a valid certificate | under 10 s |
 | `endurance` | failed, hanging and duplicated POSTs during updates, route changes, renewals and daemon failures | none |
-| `traefik` | request rate, 99th percentile and memory beside Traefik | no worse, and a third of the memory |
+| `traefik` | request rate, 99th percentile and memory compared with Traefik | no worse, and a third of the memory |
 | `hosts` | seconds until a route change is live on all nodes, with 1,000 hosts and certificates | under 1 s |
 
-Each part gets a new cluster in network namespaces without a route out. The exit code is 1 if a POST was lost
-or a part could not finish. In that case the part's logs are kept, and the remaining parts still run.
+Each part gets a new cluster in network namespaces without Internet access. The exit code is 1 if a POST was
+lost or a part could not finish. In that case the part's logs are kept, and the remaining parts still run.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ def measure_endurance(nodes: Lab, ca: Pebble, sizes: argparse.Namespace) -> bool
     )
     for text, count in (*results["failures"].items(), *((f"during {step}", count) for step, count in during.items())):
         print(f"{count:8} {text}")
-    # A ledger that misses requests would also miss their duplicates.
+    # The tasks record each POST in a file, the ledger. If it lacks successful requests, it may also lack duplicates.
     if unrecorded := max(0, len(latencies_ms) - len(executions)):
         print(f"{unrecorded:8} succeeded, but are not in the tasks' ledger")
     return completed.total() == len(steps) and not (failed or results["hanging"] or duplicated or unrecorded)

@@ -97,7 +97,7 @@ def _probe_pebble() -> str:
     program = shutil.which("pebble")
     if program is None or shutil.which("pebble-challtestsrv") is None:
         return f"Pebble is not installed: {remedy}"
-    # Debian's builds do not report their version, so look for the name of the endpoint.
+    # Debian's builds do not report their version, so search the binary for the name of the ARI endpoint.
     return "" if b"renewalInfo" in Path(program).read_bytes() else f"this Pebble has no ARI: {remedy}"
 
 
@@ -117,7 +117,7 @@ FEATURES = {
     "tmpfs": Feature(("root", "unshare"), _probe_tmpfs),
     "ipv6": Feature(probe=lambda: "" if socket.has_dualstack_ipv6() else "this machine has no IPv6"),
     "browser": Feature(probe=_probe_browser),
-    # The ACME test server and its DNS server. They run only in network namespaces without a route out.
+    # The ACME test server and its DNS server. They run only in network namespaces without Internet access.
     "pebble": Feature(("netns",), _probe_pebble),
     **{name: Feature(("root", f"mkfs.{name}"), partial(_probe_loop_disk, name)) for name in loop_disks.FILE_SYSTEMS},
 }

@@ -1,4 +1,4 @@
-"""Runs Pebble, an ACME server for tests, and its DNS server on a lab's external host, which has no route out."""
+"""Runs Pebble, an ACME server for tests, and its DNS server on a lab's external host, which has no Internet access."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Pebble:
     """A running ACME server that the lab's cluster uses."""
 
     root: Path
-    """The file with the root of the certificates that the server issues."""
+    """The file with the root certificate under which the server issues certificates."""
     client: Client
     """An HTTPS client that trusts only that root."""
     inside: tuple[str, ...]
@@ -57,7 +57,7 @@ def run_pebble(nodes: Lab) -> Iterator[Pebble]:
         ("pebble-challtestsrv", f"-defaultIPv4={nodes.on[NODES[-1]].address}", *dns_options),
         ("pebble", "-config=config", f"-dnsserver={CLIENT}:53"),
     )
-    # Without these, Pebble sleeps for up to 15 s before a validation, and skips half of the repeated validations.
+    # By default, Pebble sleeps for up to 15 s before a validation, and reuses a valid authorization half of the time.
     environment = {**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
     with ExitStack() as stack:
         log = stack.enter_context((directory / "log").open("w"))
@@ -76,7 +76,7 @@ def run_pebble(nodes: Lab) -> Iterator[Pebble]:
 
 
 def _save_root(client: Client, path: Path) -> bool:
-    """Save the root that Pebble has generated. Return False if Pebble does not accept connections yet."""
+    """Save the root certificate that Pebble has generated. Return False if Pebble does not accept connections yet."""
     with suppress(ConnectionRefusedError):
         path.write_text(client.get(CLIENT, CLIENT, "/roots/0", port=MANAGEMENT_PORT).body)
     return path.exists()

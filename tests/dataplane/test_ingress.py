@@ -1,6 +1,6 @@
 """Tests HTTPS routes from outside, with real daemons, engines, HAProxy and an ACME server.
 
-The tests share one lab, and each leaves the stack serving.
+The tests share one lab, so each test must leave the stack running.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def test_proxies_serve_while_all_daemons_are_stopped(cluster: Lab, ca: Pebble) -
         assert ca.client.list_serials(HOST) == [serial] * len(NODES)
     finally:
         cluster.restart_all()
-    # The new daemons have adopted the proxies if a new route arrives at the ports that these still hold.
+    # The old proxies still hold the ports, so a new route works only if the restarted daemons have adopted them.
     cluster.run("svc", "update", SERVICE, "--route-add", "new.example.com:8000")
     wait_for_certificate(ca.client, "new.example.com")
     assert ca.client.list_serials(HOST) == [serial] * len(NODES)

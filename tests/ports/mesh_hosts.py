@@ -1,7 +1,7 @@
 """Provides two hosts with the routing mesh's real nftables rules, but without daemons or engines.
 
-Each host and each container is a network namespace. A veth pair takes the place of the VXLAN device. The tests use
-sockets of their own process, so they decide the order of all packets.
+Each host and each container is a network namespace. A veth pair takes the place of the VXLAN device. All sockets
+belong to the test process, so a test controls the order of all packets.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def run_ip(space: Space, *commands: str) -> None:
 
 @contextmanager
 def create_mesh_hosts() -> Iterator[MeshHosts]:
-    """Yield hosts whose ports lead to the container `OLD_TASK`."""
+    """Yield two hosts whose mesh ports forward to the container `OLD_TASK`."""
     with ExitStack() as stack:
         hosts = MeshHosts(stack)
         hosts.load_rules(hosts.first, build_content(1, 2, OLD_TASK))

@@ -38,7 +38,7 @@ def test_order_waits_for_a_slow_proxy_and_survives_the_loss_of_the_leader() -> N
         ca.after = stall_after_finalizing
         for node in world.nodes.values():
             node.machine.internet = internet
-        for name in ("m1", "m2", "m3"):  # a leader picks its internet when it is elected
+        for name in ("m1", "m2", "m3"):  # a leader reads `machine.internet` only when it is elected
             await world.crash(name)
             world.start(name)
         await world.converge(60)

@@ -265,7 +265,7 @@ def test_worker_outside_the_constraint_is_refused_the_keys() -> None:
 
         await change_node(world, "w1", labels={"edge": "yes"})
         await world.converge(30, stays_s=1)
-        # A node that ignores the order to stop loses its stream anyway.
+        # The leader ends the stream of a node that is no longer an ingress node, even if the node keeps reading.
         async with (await find_leader()).stream(FollowIngress("b"), window=4) as pages:
             assert (await pages.receive()).hosts[0].certificate.key == KEY
             await change_node(world, "w1", labels={})

@@ -84,7 +84,7 @@ def test_refusal_of_the_ca_ends_the_wait_with_a_warning(hook: Any, message: str)
         )
         ca = FakeAcmeCa(machine.internet, SimClock().now)
         ca.caa_excluded, ca.before = {"example.com"}, hook
-        await world.crash("m1")  # a leader picks its internet when it is elected
+        await world.crash("m1")  # a leader reads `machine.internet` only when it is elected
         world.start("m1")
         await world.converge(60)
         spec = evolve(make_web_spec(1), routes=(evolve(ROUTE, has_tls=True),))

@@ -45,7 +45,7 @@ def serve_challenges(thumbprint: str) -> None:
 
 
 async def start_pebble(directory: Path) -> str:
-    """Start Pebble and its DNS server, and return the root of Pebble's own certificate."""
+    """Start Pebble and its DNS server, and return the root certificate that verifies Pebble's HTTPS endpoint."""
     signer, key = CertificateSigner(wall_seconds()), make_key()
     (directory / "chain.pem").write_text(signer.issue_for_key(["localhost"], key, wall_seconds() - 60, 3600))
     (directory / "key.pem").write_text(key)
@@ -92,7 +92,7 @@ async def run_session(directory: Path) -> None:
     first = compute_certificate_id(await obtain(HOST))
     window = await client.fetch_renewal_window(first)
     assert window is not None and window.start > wall_seconds()
-    # Pebble answers the second `replaces` with status 409.
+    # Both orders claim to replace `first`. Pebble refuses the second claim with status 409, and the client must recover.
     assert len({first, *[compute_certificate_id(await obtain(HOST, first)) for _ in range(2)]}) == 3
     with pytest.raises(AcmeError, match="404") as refused:
         await obtain("other.example.test")

@@ -32,7 +32,7 @@ HOST, ADDRESS = "shop.example.com", "203.0.113.5"
 
 
 class _StoredSites(Mapping[str, Site]):
-    """The sites of a proxy that is always up to date."""
+    """A proxy's routed hosts, read directly from the store so that the proxy is always up to date."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -74,7 +74,7 @@ class Harness:
         return ProxyState(ProxySettings(settings.http_port, thumbprint=thumbprint), _StoredSites(self.store))
 
     def stop_leader(self) -> None:
-        """End the issuer at once, like a crash."""
+        """Stop the issuer abruptly, as if the leader had crashed."""
         self._leader.cancel()
 
     def elect(self) -> None:
@@ -125,7 +125,7 @@ class Harness:
 
 
 def run_harness(scenario: Callable[[Harness], Awaitable[None]], seed: str = "1") -> None:
-    """Run a scenario in virtual time, and check that the CA saw no rate limit exceeded."""
+    """Run a scenario in virtual time, and check that it exceeded none of the CA's rate limits."""
 
     async def run() -> None:
         async with open_scope("harness") as scope, trio.open_nursery() as nursery:

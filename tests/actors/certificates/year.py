@@ -18,7 +18,7 @@ from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, RefusedError
 from tests.actors.certificates.harness import Harness, run_harness
 
 HOSTS_PER_DOMAIN = 60
-"""More than the CA allows in a week."""
+"""The number of hosts in each domain. It exceeds the CA's weekly limit of new certificates for one domain."""
 
 
 async def simulate_year(harness: Harness, hosts: int, days: int, lifetime_s: float) -> None:

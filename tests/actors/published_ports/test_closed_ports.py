@@ -31,7 +31,7 @@ REMOTE = evolve(LOCAL, id="b", node=NodeNumber(2))
 class Node:
     plane: MemoryDataPlane = field(factory=MemoryDataPlane)
     reports: list[tuple[tuple[str, int], ...]] = field(factory=list)
-    """The closed ports at each notification of the managers."""
+    """The list of closed ports, recorded each time the actor notifies the managers."""
     mesh: Ref = field(init=False)
 
 

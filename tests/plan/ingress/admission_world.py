@@ -28,7 +28,7 @@ from swarm.wire.messages.secrets import UpdateFile
 from tests.plan.stacks.world import OPERATOR, StackWorld, secret
 
 ANNA, BOB = "@anna", "@bob"
-"""The deployers of the stacks `shop` and `blog`. Anna also owns `wiki`."""
+"""Two users with the deployer role. Anna owns the stacks `shop` and `wiki`, and Bob owns `blog`."""
 ROLLS_BACK = UpdateConfig(failure_action=FailureAction.ROLLBACK)
 
 
@@ -67,7 +67,7 @@ class RouteWorld(StackWorld):
         return self.admit(changes, by)
 
     def admit(self, changes: Transaction, by: str = OPERATOR) -> Transaction:
-        """Check and complete a request's transaction."""
+        """Authorize a request's transaction, and return it with the changes that the leader adds, such as inherited rules."""
         changes, _ = pass_on_access_rules(self.store, authorize_changes(self.store, changes, NodeId(by)), by, self.now)
         check_manager_versions(self.store, changes)
         return changes
@@ -85,7 +85,7 @@ class RouteWorld(StackWorld):
         return expect_refusal(self.decide, name, *routes, **options)
 
     def is_accepted(self, transaction: Transaction) -> bool:
-        """Offer a transaction to the store, and return whether it was applied."""
+        """Try to commit a transaction. Return False if the store refuses it."""
         return self.rehearsal.commit([transaction])[0] == [None]
 
     def put_secret(self, name: str, data: bytes, by: str = OPERATOR, **fields: Any) -> None:

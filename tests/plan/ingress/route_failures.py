@@ -107,7 +107,11 @@ class RouteWorld(World):
 
 @frozen
 class RouteFailure:
-    """A row of the failure table. `exit_code` is that of a waiting command, and `wait_s` the time that it waits."""
+    """One way in which a route can fail, and how it must be reported.
+
+    `cause` breaks a healthy world. The route must then have `state`, and `swarm doctor` must report `message`. A command
+    that waits for the route must exit with `exit_code` after `wait_s` seconds.
+    """
 
     name: str
     cause: Callable[[RouteWorld], object]

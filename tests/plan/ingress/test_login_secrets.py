@@ -1,4 +1,4 @@
-"""Tests the life of a route's `auth` secret: pinning, rotation, removal and permissions."""
+"""Tests the lifecycle of a route's `auth` secret: pinning, rotation, removal and permissions."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ def look_up(entries: Mapping[str, str], text: str) -> str | None:
 
 
 def decide(entries: Mapping[str, str], host: str, path: str) -> tuple[str, frozenset[str]] | None:
-    """Return everything that decides a request: its route, and the members of the sets that the route names."""
+    """Return the map entries that apply to a request: its route, and that route's allowed ranges and logins."""
     route = look_up(entries, f"{host}{path}/") or look_up(entries, f"*.{host.partition('.')[2]}{path}/")
     return route and (route, frozenset(key for key in entries if key.partition(":")[0] in route.split("|")[5:]))
 

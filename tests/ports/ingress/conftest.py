@@ -1,4 +1,4 @@
-"""Provides the rig for tests with the real HAProxy."""
+"""Provides the `rig` fixture, which runs the real HAProxy."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ from tests.ports.ingress.rig import Rig, open_rig
 
 @pytest.fixture
 def rig(tmp_path: Path) -> Iterator[Rig]:
-    """A proxy in a network namespace. The test must declare the needs `netns` and `haproxy`."""
+    """A proxy in a network namespace. The test must be marked with `needs("netns", "haproxy")`."""
     with open_rig(tmp_path) as opened:
         yield opened

@@ -36,7 +36,7 @@ TIMEOUT_S = 60
 
 
 def make_site(host: str, port: int = 61000, *more: RouteTarget, has_tls: bool = False, **options: Any) -> Site:
-    """Return a site whose root is routed to the port."""
+    """Return a site that routes the path / to the hidden port `port`, and also has the routes in `more`."""
     return Site(host, (RouteTarget(port=port), *more), has_tls=has_tls, **options)
 
 
@@ -128,7 +128,7 @@ class Server:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
-        """Refuse new connections, and go on serving the open ones."""
+        """Refuse new connections, but keep serving the open ones."""
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -200,7 +200,7 @@ class Rig:
         self.restart_daemon()
 
     def restart_daemon(self) -> None:
-        """Forget everything that the daemon keeps in memory."""
+        """Simulate a daemon restart by replacing the `HAProxy` object. The HAProxy processes keep running."""
         self.proxy = HAProxy(self.state_dir, netns_prefix=self.space.inside)
 
     def serve(self, port: int, *, is_h2c: bool = False) -> Server:

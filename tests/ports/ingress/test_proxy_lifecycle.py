@@ -117,7 +117,7 @@ def test_largest_chain_that_the_leader_accepts_is_loaded_without_a_restart(rig: 
 def test_unusable_certificate_blocks_no_other_and_keeps_the_old_one(rig: Rig) -> None:
     good, other = make_certificate("a.test", "good"), make_certificate("c.test", "other")
     mismatched = evolve(make_certificate("b.test", "bad"), key=good.key)
-    assert rig.apply(good, mismatched, other).keys() == {"b.test"}  # at the start
+    assert rig.apply(good, mismatched, other).keys() == {"b.test"}  # before HAProxy has started
     bad_renewal = evolve(make_certificate("a.test", "bad"), key=other.key)
     for _ in range(2):
         refused = rig.apply(bad_renewal, mismatched, evolve(other, chain="junk"))
@@ -242,7 +242,8 @@ def test_reload_keeps_websockets_and_is_not_an_exit(rig: Rig, monkeypatch: pytes
         trio.run(change_port)
     assert fetch("a.test").status == fetch("a.test", port=8443, tls=True).status == 200
 
-    second = rig.process  # a new release has other rules, and gets its map through the files
+    # Simulate an upgrade of swarm that changes the configuration template. The new process reads its map from the files.
+    second = rig.process
     pid_file = second.socket.with_suffix(".pid")
     monkeypatch.setattr(haproxy, "TEMPLATE_DIGEST", "newer")
     rig.restart_daemon()

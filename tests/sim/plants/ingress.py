@@ -23,7 +23,7 @@ Patch = tuple[Any, Any, Any]
 
 
 def proxy_serves_a_partial_state() -> list[Patch]:
-    """A node applies each page at once, so a restarted daemon takes hosts away from its proxy."""
+    """A node applies pages without waiting for the checkpoint, so a restarted daemon removes hosts from its proxy."""
     original, original_add = IngressTable.add_page, ProxyActor._add_page
 
     def add_page(self: Any, update: Any) -> None:
@@ -73,7 +73,7 @@ async def change_ingress_settings(world: World, **fields: Any) -> None:
 
 
 async def restart_and_exclude_ingress_node(world: World) -> None:
-    """Restart the daemon of a node that has more than one page of hosts, and then exclude the node."""
+    """Restart the daemon of a node that has more than one page of hosts, then make it a non-ingress node."""
     await boot_with_proxy_checker(world, 1, 1)
     await world.ask("m1", CreateService(make_routed_spec(*make_plain_routes(directory.HOSTS_PER_BATCH + 1))))
     await world.converge(30, stays_s=1)

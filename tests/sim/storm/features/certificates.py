@@ -1,7 +1,7 @@
-"""Certificates for the routed hosts, from a CA that fails, hangs and loses responses, and from admins.
+"""Orders certificates for the routed hosts from a CA that fails, hangs and loses responses, and sets custom ones.
 
 Invariants: no rate limit is exceeded; a host has at most one open order; the CA validates only an order whose URL is
-committed; a stored chain fits its key and host; and in the end every host with TLS has a certificate or waits for a limit.
+committed; a stored chain matches its key and host; and in the end every host with TLS has a certificate or is rate limited.
 """
 
 from __future__ import annotations
@@ -93,7 +93,8 @@ class Certificates(Feature):
         await self.story.ask(ListCertificates())
 
     def restored(self) -> None:
-        # The backup has forgotten tokens that the CA has counted, so only the CA's refusals can limit the orders.
+        # The restored store lacks the orders placed since the backup, so the leader can no longer stay within the CA's
+        # rate limits. Turn them off.
         self._ca.has_limits = False
 
     def _check_event(self, event: Event) -> None:
@@ -122,7 +123,7 @@ class Certificates(Feature):
         ]
 
     async def check(self) -> None:
-        """Retry each missing certificate, as an admin would who does not want to wait for the backoff."""
+        """Check that every host gets its certificate. Request renewals as an admin, in order to skip the backoff."""
         await self.publish_dns()
         has_proxy = self._pick_proxy_state() is not None
         with trio.move_on_after(SETTLE_S):

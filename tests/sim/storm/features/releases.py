@@ -60,7 +60,7 @@ BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART})
 """The kinds of objects that a deploy request itself writes, and that do not affect its steps."""
 
 _build_deploy = partial(DeployStack, supports_routes=True)
-"""Builds a deploy as the current client does, which may remove the routes that the feature `routes` has added."""
+"""Builds a deploy request from a client that supports routes, so it may remove those that the `routes` feature added."""
 
 
 class Releases(Feature):

@@ -132,7 +132,7 @@ class Routes(Feature):
         return {"proxy-crash": self._crash_proxy}
 
     async def _crash_proxy(self, world: World) -> None:
-        """Kill a proxy. Its program may be removed or installed at the same time."""
+        """Kill a proxy. Sometimes also uninstall or reinstall HAProxy on its node."""
         proxy = self.draw.pick(list(world.nodes.values())).machine.proxy
         proxy.start_error = MISSING_PROXY if self.draw.one_in(4) else ""
         proxy.crash()
@@ -146,7 +146,7 @@ class Routes(Feature):
             node.machine.proxy.start_error = ""
 
     async def check(self) -> None:
-        """Check that the leader knows that every node serves every host, since commands wait for that."""
+        """Check that every ingress node has confirmed every host to the leader, since commands wait for that."""
         with trio.move_on_after(CONFIRM_S):
             while unconfirmed := list_unconfirmed_hosts(self.world):
                 await trio.sleep(1.0)
