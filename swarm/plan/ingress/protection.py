@@ -9,9 +9,11 @@ but keeps routing the host, the removal is deliberate, and the rule ends with a 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import TypeAlias
 
 from attrs import evolve, frozen
 
+from swarm.model.canonical_form import canonicalize_route
 from swarm.model.ids import ServiceId
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
@@ -20,6 +22,11 @@ from swarm.model.store.view import StoreView
 
 _LISTED_HOSTS_MAX = 3
 """The maximum number of hosts that a warning names."""
+
+RuleKey: TypeAlias = tuple[str, str]
+"""A host, and either `auth` or `allow`."""
+AccessRules: TypeAlias = dict[RuleKey, Route | None]
+"""For each rule, a route that sets it, or None if the rule is not set."""
 
 
 @frozen
@@ -74,13 +81,39 @@ def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[R
 
 def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
     """Return the spec with each `auth` or `allow` rule in `rules` copied to the spec's routes on the same host."""
-    sources = {(rule.key, rule.source.host): rule.source for rule in rules}
+    return replace_rules(spec, {(rule.source.host, rule.key): rule.source for rule in rules})
 
-    def protect(route: Route) -> Route:
-        auth, allow = sources.get(("auth", route.host), route), sources.get(("allow", route.host), route)
+
+def replace_rules(spec: ServiceSpec, rules: AccessRules) -> ServiceSpec:
+    """Return the spec with these rules set on, or removed from, all of its routes on their hosts."""
+
+    def replace(route: Route) -> Route:
+        auth, allow = (rules.get((route.host, key), route) or Route(route.host) for key in ("auth", "allow"))
         return evolve(route, auth=auth.auth, auth_number=auth.auth_number, allow=allow.allow)
 
-    return evolve(spec, routes=tuple(map(protect, spec.routes)))
+    return evolve(spec, routes=tuple(map(replace, spec.routes)))
+
+
+def map_rules(spec: ServiceSpec) -> AccessRules:
+    """Return the `auth` and `allow` rules that the spec sets."""
+    return {(route.host, key): route for route in spec.routes for key in ACCESS_KEYS if getattr(route, key)}
+
+
+def is_same_rule(key: str, one: Route | None, other: Route | None) -> bool:
+    """Return True if both routes have the same `allow` list, or the same version of the same `auth` secret."""
+    if one is None or other is None:
+        return one is other
+    one, other = canonicalize_route(one), canonicalize_route(other)
+    return (
+        one.allow == other.allow if key == "allow" else (one.auth, one.auth_number) == (other.auth, other.auth_number)
+    )
+
+
+def list_changed_rules(old_spec: ServiceSpec | None, spec: ServiceSpec) -> list[RuleKey]:
+    """Return the rules that `spec` adds, changes or removes on the hosts that it routes."""
+    old, new = {} if old_spec is None else map_rules(old_spec), map_rules(spec)
+    rules = [(host, key) for host in sorted({route.host for route in spec.routes}) for key in ACCESS_KEYS]
+    return [rule for rule in rules if not is_same_rule(rule[1], old.get(rule), new.get(rule))]
 
 
 def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:

@@ -18,10 +18,11 @@ from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
-from swarm.model.stacks import Release, ReleaseStep, StackDeclaration, StackFile, StepVerb
+from swarm.model.stacks import Release, ReleasePhase, ReleaseStep, StackDeclaration, StackFile, StepVerb
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
+from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes, find_author
 from swarm.plan.requests.csi_volumes import create_csi_volume
@@ -118,7 +119,7 @@ def _build_resource_changes(
     declaration, name = ctx.declaration, step.name
     if step.kind == "network":
         network, warnings = build_network(view, next(it for it in declaration.networks if it.name == name), ctx.now)
-        return (Create(network),), warnings
+        return (Create(network),), () if ctx.release.phase is ReleasePhase.ROLLBACK else warnings
     if step.kind == "volume" and step.verb is StepVerb.CREATE:
         return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
     if step.kind == "volume":
@@ -158,6 +159,10 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     else:
         requested = keep_operational_state(_find_declared_spec(ctx, step.name), service.spec)
     spec, warnings = normalize_service_spec(view, requested, service, check_templates=ctx.check_templates)
+    if ctx.release.phase is ReleasePhase.ROLLBACK:
+        # These warnings become part of the release's error, so advice about the restored spec is left out.
+        lost = [] if service is None else find_lost_rules(view, service, spec.routes)
+        warnings = tuple(describe_lost_rules([rule for rule in lost if not rule.is_abandoned]))
     author, message = ctx.author, ctx.release.message
     if service is None:
         _, changes = service_requests.create_service(

@@ -192,7 +192,7 @@ def find_unrecorded_entry(view: StoreView, name: str, now: Instant) -> Release |
         revision
         for service in services
         for revision in view.revisions_of(service.id)
-        if revision.version > stack.recorded_version and not revision.release and _is_made_by_operator(view, revision)
+        if revision.version > stack.recorded_version and not revision.release and is_made_by_operator(view, revision)
     ]
     revisions.sort(key=lambda revision: revision.version)
     author = revisions[-1].author if revisions else ""
@@ -210,7 +210,7 @@ def _make_entry(stack: Stack, kind: ReleaseKind, at: Instant) -> Release:
     return Release(stack.name, stack.release + 1, kind, created_at=at, phase=phase, result=result, finished_at=at)
 
 
-def _is_made_by_operator(view: StoreView, revision: Revision) -> bool:
+def is_made_by_operator(view: StoreView, revision: Revision) -> bool:
     """Return False for the revisions that planners make, such as autoscaling steps and automatic rollbacks."""
     author = revision.author
     return is_id(author) or USER_PREFIX in author or view.node(NodeId(author)) is not None

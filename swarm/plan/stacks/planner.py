@@ -44,6 +44,7 @@ from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.services.job_triggers import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
+from swarm.plan.stacks.access_rules import keep_operator_rules
 from swarm.plan.stacks.apply import StepContext, build_step_transaction
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.inventory import read_inventory
@@ -230,6 +231,10 @@ def _advance_release(
     if status.failure is not None and not (status.ready and only_creates_services(release.steps)):
         return _Outcome(_fail(view, stack, ctx, status.failure))
 
+    is_rolling_back = release.phase is ReleasePhase.ROLLBACK
+    if is_rolling_back and status.ready and (target := view.stacks.get_release(stack.name, release.restores)):
+        # An operator may have changed a rule since the rollback was planned.
+        ctx = evolve(ctx, declaration=keep_operator_rules(view, target, ctx.declaration))
     refusal: StepFailure | None = None
     for index in status.ready:
         try:
@@ -272,10 +277,11 @@ def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome |
 def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int) -> Transaction:
     """Return the transaction that applies a step and records that it was applied. Raises `SwarmError`."""
     release, step = ctx.release, ctx.release.steps[index]
-    changes, _ = build_step_transaction(view, ctx, step)
+    changes, warnings = build_step_transaction(view, ctx, step)
     transaction = (
         *changes,
         *_enter_phase(release, _get_step_phase(view, step), ctx.now),
+        *_record_rollback_warnings(release, warnings),
         Update(evolve(stack, applied=(*stack.applied, index))),
     )
     if not changes:
@@ -285,6 +291,18 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int) -> 
     request = AuditRecord(ctx.now, release.author, source, f"{step.kind}.{verb.value}", (f"{step.kind}/{step.name}",))
     audit = AppendAudit(record_transaction(view, changes, request, ctx.now))
     return (*add_quota_guards(view, transaction, ctx.author), audit)
+
+
+def _record_rollback_warnings(release: Release, warnings: Iterable[str]) -> Transaction:
+    """Append the warnings of an automatic rollback's step to the release's error, as far as they fit.
+
+    The warnings of all other steps were shown when the release was validated.
+    """
+    error = release.error
+    for warning in warnings if release.phase is ReleasePhase.ROLLBACK else ():
+        if warning not in error and len(error) + len(warning) <= 2 * ERROR_LENGTH_MAX:
+            error = f"{error}; {warning}"
+    return () if error == release.error else (Update(evolve(release, error=error)),)
 
 
 def _get_step_phase(view: StoreView, step: ReleaseStep) -> ReleasePhase:

@@ -26,6 +26,7 @@ from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.services.job_triggers import is_job
+from swarm.plan.stacks.access_rules import keep_operator_rules
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
@@ -110,8 +111,9 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     - It removes only services that this release, or one that it superseded, has created. A service that an earlier
       failed release added may have been in use for weeks.
     - It does not recreate a service that an operator has removed.
+    - It keeps the `auth` and `allow` rules that an operator has changed since `target`.
     """
-    restored = build_restored_declaration(view, target)
+    restored = keep_operator_rules(view, target, build_restored_declaration(view, target))
     applied = [release.changes[index] for index in stack.applied]
     earlier = [
         entry

@@ -1,0 +1,75 @@
+"""Decides which `auth` and `allow` rules a stack's hosts have while a release is running or rolling back. Pure.
+
+An automatic rollback undoes only the rule changes that releases have made. A change by an operator stays, because it
+may have revoked a login. A deployer could otherwise revert it by making a release fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from attrs import evolve
+
+from swarm.model.cluster_files import make_auth_reference
+from swarm.model.ids import RevisionNumber
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Revision, Service, make_name_key
+from swarm.model.specs import LATEST_FILE_NUMBER, ServiceSpec
+from swarm.model.stacks import Release, StackDeclaration
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.protection import AccessRules, RuleKey, list_changed_rules, map_rules, replace_rules
+from swarm.plan.stacks.declarations import load_parts
+from swarm.plan.stacks.history import is_made_by_operator
+
+
+def keep_operator_rules(view: StoreView, target: Release, declaration: StackDeclaration) -> StackDeclaration:
+    """Return the declaration of an automatic rollback to `target`, with the rule changes that operators have made since.
+
+    A rule that an operator has set applies to all services on its host, because the rollback may move the host to
+    another service. Its secret gets the content that the operator chose. A rule that an operator has removed is removed
+    only from that service, because the host may still rely on another service's rule.
+    """
+    if not any(spec.routes for spec in declaration.services):
+        return declaration
+    snapshot = {spec.name: spec for spec in load_parts(view, target.stack, target.parts).services}
+    latest_changes = {
+        (service.spec.name, rule): revision
+        for service in view.stacks.list_services(target.stack)
+        for rule, revision in _iter_operator_changes(view, service, target, snapshot)
+    }
+    revisions = {revision.id: revision for revision in latest_changes.values()}
+    sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
+    kept: AccessRules = {}
+    removed: dict[str, AccessRules] = {}
+    contents: dict[str, bytes] = {}
+    for (name, rule), revision in sorted(latest_changes.items(), key=lambda item: item[1].version):
+        route = sources[revision.id].get(rule)
+        if route is None:
+            removed.setdefault(name, {})[rule] = None
+        elif rule[1] == "allow":
+            kept[rule] = route
+        elif secret := view.files.resolve_reference(make_auth_reference(route)):
+            # As in any rollback, a secret that does not belong to the stack is used at its latest version.
+            is_own = secret.labels.get(STACK_LABEL) == target.stack
+            kept[rule] = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
+            contents[make_name_key(secret.kind, secret.name)] = secret.data
+    files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
+    services = [replace_rules(spec, removed.get(spec.name, {}) | kept) for spec in declaration.services]
+    return evolve(declaration, files=tuple(files), services=tuple(services))
+
+
+def _iter_operator_changes(
+    view: StoreView, service: Service, target: Release, snapshot: Mapping[str, ServiceSpec]
+) -> Iterator[tuple[RuleKey, Revision]]:
+    """Yield each rule of the service that was changed outside a release after `target`, and the revision that has the
+    change, oldest first.
+    """
+    before = snapshot.get(service.spec.name)
+    for revision in view.revisions_of(service.id):
+        if revision.version <= target.version:
+            continue
+        # If the preceding revision has been deleted, the author of a difference is unknown. Assume an operator.
+        follows_gap = revision.number > 1 and view.revision(service.id, RevisionNumber(revision.number - 1)) is None
+        if follows_gap or (not revision.release and is_made_by_operator(view, revision)):
+            yield from ((rule, revision) for rule in list_changed_rules(before, revision.spec))
+        before = revision.spec

@@ -1,0 +1,130 @@
+"""Tests the automatic rollback of releases that have routes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Update
+from swarm.model.specs import Dependency, Replicated, ServiceSpec, UpdateConfig
+from swarm.model.stacks import FailurePolicy, ReleasePhase, ReleaseResult, StackDeclaration
+from swarm.model.states import FailureAction, FileKind
+from swarm.plan.ingress.logins import hash_logins
+from tests.plan.ingress.admission_world import RouteWorld, make_spec
+from tests.plan.stacks.world import declare, secret
+
+SLOW: dict[str, Any] = {
+    "mode": Replicated(3),
+    "update": UpdateConfig(delay_s=20, failure_action=FailureAction.ROLLBACK),
+}
+"""The fields of a service whose update takes a minute, and rolls back if it fails."""
+PROTECTED, OFFICE = "a.test:80,auth=shop_logins", "192.0.2.0/24"
+BOTH, ONLY_ANN = b"ann:one\nbob:two", b"ann:one"
+
+
+def make_web(version: int, *routes: str, **fields: Any) -> ServiceSpec:
+    return make_spec("shop_web", *routes, image=f"web:{version}", **SLOW, **fields)
+
+
+def declare_logins(logins: bytes, *services: ServiceSpec) -> StackDeclaration:
+    return declare(*services, files=(secret(logins, "shop_logins"),))
+
+
+def start_rollout(world: RouteWorld, declaration: StackDeclaration) -> None:
+    """Deploy, and run until the first task of `web:2` has been up for a few seconds."""
+    assert world.deploy(declaration).problems == ()
+    world.pass_time(600, until=lambda: "web:2" in world.images("web"))
+    world.pass_time(5)
+
+
+def fail_rollout(world: RouteWorld) -> None:
+    """Make the remaining tasks of `web:2` fail, and check that the stack returns to `web:1`."""
+    world.broken.add("web:2")
+    assert world.finish().result is ReleaseResult.ROLLED_BACK, world.release.error
+    assert set(world.images("web")) == {"web:1"}
+
+
+def assert_logins(world: RouteWorld, logins: bytes) -> None:
+    """Check the logins that the host accepts, and the content of their secret."""
+    assert world.get_site("a.test").logins == tuple(sorted(hash_logins(logins)))
+    latest = world.store.files.get_latest(FileKind.SECRET, "shop_logins")
+    assert latest is not None and latest.data == logins
+
+
+# --- an operator's changes to access rules -------------------------------------------------------------------------
+@pytest.mark.parametrize("deployed", [BOTH, BOTH + b"\ncy:three"])
+def test_login_revoked_during_the_release_stays_revoked(deployed: bytes) -> None:
+    world = RouteWorld()
+    world.ship(declare_logins(BOTH, make_web(1, PROTECTED)))
+    start_rollout(world, declare_logins(deployed, make_web(2, PROTECTED)))
+    world.put_secret("shop_logins", ONLY_ANN)
+    fail_rollout(world)
+    assert_logins(world, ONLY_ANN)
+
+
+@pytest.mark.parametrize(("old", "new"), [("", OFFICE), ("10.0.0.0/8", OFFICE), (OFFICE, "")])
+def test_allow_changed_during_the_release_stays(old: str, new: str) -> None:
+    world = RouteWorld()
+    old_route, new_route = (f"a.test:80,allow={allow}" if allow else "a.test:80" for allow in (old, new))
+    world.ship(declare(make_web(1, old_route)))
+    start_rollout(world, declare(make_web(2, old_route)))
+    world.put("shop_web", new_route, image="web:2", **SLOW)
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == ((new,) if new else ())
+
+
+@pytest.mark.parametrize("history_limit", [1, 10])
+@pytest.mark.parametrize("deployed", [ONLY_ANN, BOTH])
+def test_login_revoked_after_a_failed_release_stays_revoked(deployed: bytes, history_limit: int) -> None:
+    def declare_version(version: int, logins: bytes) -> StackDeclaration:
+        return declare_logins(logins, make_spec("shop_web", PROTECTED, image=f"web:{version}"))
+
+    world = RouteWorld()
+    cluster = world.store.cluster
+    assert cluster is not None
+    world.commit(Update(evolve(cluster, settings=evolve(cluster.settings, revision_history_limit=history_limit))))
+    world.ship(declare_version(1, BOTH))
+    world.broken |= {"web:2", "web:3"}
+    world.ship(declare_version(2, BOTH))
+    world.put_secret("shop_logins", ONLY_ANN)
+    world.pass_time(30)
+    release = world.ship(declare_version(3, deployed), FailurePolicy.ROLLBACK)
+    assert (release.result, release.restores) == (ReleaseResult.ROLLED_BACK, 1)
+    assert_logins(world, ONLY_ANN)
+
+
+def test_login_revoked_during_the_rollback_stays_revoked() -> None:
+    def declare_version(version: int) -> StackDeclaration:
+        api = make_spec("shop_api", image=f"api:{version}", **SLOW)
+        return declare_logins(BOTH, api, make_spec("shop_web", PROTECTED, image=f"web:{version}", after=after))
+
+    world, after = RouteWorld(), (Dependency("shop_api"),)
+    world.ship(declare_version(1))
+    world.broken.add("web:2")
+    world.deploy(declare_version(2), FailurePolicy.ROLLBACK)
+    world.pass_time(600, until=lambda: world.release.phase is ReleasePhase.ROLLBACK)
+    world.put_secret("shop_logins", ONLY_ANN)
+    fail_rollout(world)
+    assert_logins(world, ONLY_ANN)
+
+
+def test_rule_follows_its_host_back_to_the_old_service() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, "a.test:80")))
+    start_rollout(world, declare(make_web(2), make_spec("shop_new", "a.test:80")))
+    world.put("shop_new", f"a.test:80,allow={OFFICE}")
+    fail_rollout(world)
+    assert (world.map_paths("a.test"), world.get_site("a.test").allow) == ({"": "shop_web"}, (OFFICE,))
+
+
+def test_rules_of_the_failed_release_are_undone_with_a_warning() -> None:
+    world = RouteWorld()
+    world.ship(declare_logins(BOTH, make_spec("shop_web", PROTECTED, image="web:1")))
+    world.broken.add("web:2")
+    web = make_spec("shop_web", f"{PROTECTED},allow={OFFICE}", image="web:2")
+    release = world.ship(declare_logins(ONLY_ANN, web), FailurePolicy.ROLLBACK)
+    assert_logins(world, BOTH)
+    assert world.get_site("a.test").allow == ()
+    assert release.error.endswith("; `allow` no longer protects a.test: clients may connect from any address")
