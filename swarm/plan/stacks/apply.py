@@ -216,6 +216,10 @@ def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Serv
 def _mark_restored_service(view: StoreView, service: Service, before: Service | None, now: Instant) -> Service:
     if is_job(service.spec):
         return waive_run(view, service, now) if is_unscheduled_job(service.spec) else service
+    # The monitor takes a rollback without a previous revision for a failure of the step. A service that is rolling itself
+    # back is in that state, and would stay in it if the step only restores the routes that the service had to keep.
+    if before is not None and service.previous is None and service.spec.routes != before.spec.routes:
+        service = evolve(service, previous=before.revision)
     # Without a `rollback_config`, the `update_config` applies. The default for rollbacks is stop-first, which would
     # interrupt a service that was configured to update without downtime.
     if before is None or service.spec.rollback is None or can_keep_tasks(before.spec, service.spec):

@@ -128,3 +128,29 @@ def test_rules_of_the_failed_release_are_undone_with_a_warning() -> None:
     assert_logins(world, BOTH)
     assert world.get_site("a.test").allow == ()
     assert release.error.endswith("; `allow` no longer protects a.test: clients may connect from any address")
+
+
+# --- a service that has rolled itself back -------------------------------------------------------------------------
+def test_route_returns_to_a_service_that_is_rolling_itself_back() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, "a.test:80", "a.test/api:80")))
+    start_rollout(world, declare(make_web(2, "a.test:80"), make_spec("shop_api", "a.test/api:80")))
+    fail_rollout(world)
+    assert world.map_paths("a.test") == {"": "shop_web", "/api": "shop_web"}
+    assert world.store.get_service_by_name("shop_api") is None
+
+
+def test_rule_is_removed_from_a_service_that_is_rolling_itself_back() -> None:
+    api, world = make_spec("shop_api", "a.test/api:80", after=(Dependency("shop_web"),)), RouteWorld()
+    world.ship(declare(make_web(1, "a.test:80"), api))
+    start_rollout(world, declare(make_web(2, f"a.test:80,allow={OFFICE}"), api))
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == ()
+
+
+def test_failure_of_a_services_own_rollback_still_fails_the_stack_rollback() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, "a.test:80", "a.test/api:80")))
+    start_rollout(world, declare(make_web(2, "a.test:80"), make_spec("shop_api", "a.test/api:80")))
+    world.broken |= {"web:1", "web:2"}
+    assert "the rollback failed too" in world.finish().error
