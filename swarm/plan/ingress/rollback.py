@@ -29,7 +29,7 @@ def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: 
     """
     if failed.routes == current.routes:
         return target
-    return _keep_current_routes(target, current, {route.host for route in {*failed.routes} ^ {*current.routes}})
+    return keep_current_routes(target, current, {route.host for route in {*failed.routes} ^ {*current.routes}})
 
 
 def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
@@ -46,10 +46,11 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     hosts = {conflict.host for conflict in find_conflicts(view, restored)}
     hosts.update(host for host in list_claimed_hosts(service.spec, spec) if ownership.find_foreign_hold(host))
     hosts.update(rule.source.host for rule in find_lost_rules(view, service, spec.routes) if rule.dependents)
-    return _keep_current_routes(spec, service.spec, hosts), sorted(hosts)
+    return keep_current_routes(spec, service.spec, hosts), sorted(hosts)
 
 
-def _keep_current_routes(target: ServiceSpec, current: ServiceSpec, hosts: Collection[str]) -> ServiceSpec:
+def keep_current_routes(target: ServiceSpec, current: ServiceSpec, hosts: Collection[str]) -> ServiceSpec:
+    """Return the rollback spec `target` with the routes that `current` has on these hosts, instead of its own."""
     kept = _restore_backends([route for route in current.routes if route.host in hosts], target)
     return evolve(target, routes=(*(route for route in target.routes if route.host not in hosts), *kept))
 

@@ -7,6 +7,7 @@ authorizes the result as the release's author. A plan and a deploy therefore agr
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from attrs import evolve, field, frozen
 
@@ -23,6 +24,7 @@ from swarm.model.states import FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
 from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
+from swarm.plan.ingress.rollback import keep_current_routes
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes, find_author
 from swarm.plan.requests.csi_volumes import create_csi_volume
@@ -37,7 +39,7 @@ from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
-from swarm.plan.stacks.routes import list_departing_routes
+from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
 from swarm.plan.stacks.specs import keep_operational_state
 
 
@@ -94,6 +96,35 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, _iter_intended_specs(view, ctx))
     check_manager_versions(view, changes)
     return set_change_authors(view, changes, ctx.author, ctx.now), (*warnings, *ended_rules)
+
+
+def build_step_skipping_routes(
+    view: StoreView, ctx: StepContext, step: ReleaseStep
+) -> tuple[Transaction, tuple[str, ...]]:
+    """Return the same as `build_step_transaction`, but if the step is refused, leave some hosts' routes as they are.
+
+    An automatic rollback must never be refused because of routes, or the service would stay on its failed version.
+    Raises the original `SwarmError` if the routes are not the reason.
+    """
+    try:
+        return build_step_transaction(view, ctx, step)
+    except SwarmError as error:
+        if step.kind != "service" or step.verb not in (StepVerb.CREATE, StepVerb.UPDATE):
+            raise
+        spec, service = _find_declared_spec(ctx, step.name), view.get_service_by_name(step.name)
+        current = evolve(spec, routes=()) if service is None else service.spec
+        departing = list_departing_routes(view, ctx.release.steps, ctx.declaration)
+        for hosts in list_skippable_hosts(view, spec, find_author(view, ctx.author), departing):
+            reduced = keep_current_routes(spec, current, set(hosts))
+            specs = tuple([reduced if other is spec else other for other in ctx.declaration.services])
+            with suppress(SwarmError):
+                changes, warnings = build_step_transaction(
+                    view, evolve(ctx, declaration=evolve(ctx.declaration, services=specs)), step
+                )
+                more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
+                skipped = f"the routes of {step.name} on {hosts[0]}{more} were not restored: {error.text}"
+                return changes, (skipped, *warnings)
+        raise
 
 
 def _iter_intended_specs(view: StoreView, ctx: StepContext) -> Iterator[ServiceSpec]:

@@ -11,6 +11,7 @@ commits, and a release applies no step after it has ended.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import product
 
 from attrs import define, evolve, field
 
@@ -45,7 +46,7 @@ from swarm.plan.services.job_triggers import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
 from swarm.plan.stacks.access_rules import keep_operator_rules
-from swarm.plan.stacks.apply import StepContext, build_step_transaction
+from swarm.plan.stacks.apply import StepContext, build_step_skipping_routes, build_step_transaction
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.inventory import read_inventory
 from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus, StepFailure
@@ -236,9 +237,11 @@ def _advance_release(
         # An operator may have changed a rule since the rollback was planned.
         ctx = evolve(ctx, declaration=keep_operator_rules(view, target, ctx.declaration))
     refusal: StepFailure | None = None
-    for index in status.ready:
+    # A rollback gives up a route only as a last resort, because another step may yet remove the obstacle.
+    may_skip_routes = is_rolling_back and not status.is_busy
+    for skips_routes, index in product((False, True) if may_skip_routes else (False,), status.ready):
         try:
-            return _Outcome((_apply_step(view, stack, ctx, index),))
+            return _Outcome((_apply_step(view, stack, ctx, index, skips_routes=skips_routes),))
         except SwarmError as error:
             step = release.steps[index]
             text = f"cannot {step.verb.value} {step.kind} {step.name}: {error.text}"
@@ -274,10 +277,11 @@ def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome |
     return _Outcome((requests,), Instant(attempt.began_at + timeout_s))
 
 
-def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int) -> Transaction:
+def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int, *, skips_routes: bool) -> Transaction:
     """Return the transaction that applies a step and records that it was applied. Raises `SwarmError`."""
     release, step = ctx.release, ctx.release.steps[index]
-    changes, warnings = build_step_transaction(view, ctx, step)
+    build = build_step_skipping_routes if skips_routes else build_step_transaction
+    changes, warnings = build(view, ctx, step)
     transaction = (
         *changes,
         *_enter_phase(release, _get_step_phase(view, step), ctx.now),

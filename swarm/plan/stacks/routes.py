@@ -8,14 +8,19 @@ the route, and the requests switch over.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from attrs import evolve
 
 from swarm.model.ids import ServiceId
+from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StepVerb
 from swarm.model.store.route_table import make_route_key
 from swarm.model.store.view import StoreView
+from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts
+from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
 
 
 def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
@@ -55,6 +60,25 @@ def list_departing_routes(
             keys = _list_keys(service.spec) - _list_keys(specs.get(step.name))
             departing |= {(service.id, key) for key in keys}
     return departing
+
+
+def list_skippable_hosts(
+    view: StoreView, spec: ServiceSpec, user: User | None, departing: DepartingRoutes
+) -> list[list[str]]:
+    """Return the sets of hosts that a refused rollback to `spec` may leave unchanged, in the order in which to try them.
+
+    The first has the hosts that conflict with another service, or that `user` may not route. The second has all hosts
+    whose routes would change, for refusals that concern no single host, such as a limit. Empty sets are omitted.
+    """
+    stored = view.get_service_by_name(spec.name)
+    old_spec = None if stored is None else stored.spec
+    restored = Service(ServiceId(""), spec) if stored is None else evolve(stored, spec=spec)
+    contested = {conflict.host for conflict in find_conflicts(view, restored, departing)}
+    if user is not None and user.access is not UserRole.ADMIN:
+        ownership = HostOwnership(view, restored, partial(owns_name, user))
+        contested.update(filter(ownership.find_foreign_hold, list_claimed_hosts(old_spec, spec)))
+    changed = {route.host for route in {*spec.routes} ^ {*(() if old_spec is None else old_spec.routes)}}
+    return [sorted(hosts) for hosts in (contested, changed) if hosts]
 
 
 def order_route_moves(

@@ -8,11 +8,12 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Update
-from swarm.model.specs import Dependency, Replicated, ServiceSpec, UpdateConfig
+from swarm.model.specs import Dependency, Port, Replicated, ServiceSpec, UpdateConfig
 from swarm.model.stacks import FailurePolicy, ReleasePhase, ReleaseResult, StackDeclaration
 from swarm.model.states import FailureAction, FileKind
 from swarm.plan.ingress.logins import hash_logins
-from tests.plan.ingress.admission_world import RouteWorld, make_spec
+from swarm.plan.requests import routes as route_requests
+from tests.plan.ingress.admission_world import ANNA, BOB, RouteWorld, make_spec
 from tests.plan.stacks.world import declare, secret
 
 SLOW: dict[str, Any] = {
@@ -154,3 +155,53 @@ def test_failure_of_a_services_own_rollback_still_fails_the_stack_rollback() -> 
     start_rollout(world, declare(make_web(2, "a.test:80"), make_spec("shop_api", "a.test/api:80")))
     world.broken |= {"web:1", "web:2"}
     assert "the rollback failed too" in world.finish().error
+
+
+# --- routes that cannot be restored --------------------------------------------------------------------------------
+def start_update(world: RouteWorld, *routes: str, author: str = ANNA) -> None:
+    """Deploy a version of `shop_web` whose update takes a minute, and run until its step has been applied."""
+    web = make_spec("shop_web", *routes, image="web:2", mode=Replicated(3), update=UpdateConfig(delay_s=20))
+    assert world.deploy(declare(web), FailurePolicy.ROLLBACK, author=author).problems == ()
+    world.pass_time(60, until=lambda: world.service("shop_web").revision > 1)
+
+
+@pytest.mark.parametrize(("author", "hosts"), [(ANNA, ["b.test"]), ("a", ["a.test", "b.test"])])
+def test_rollback_skips_a_shared_host_that_its_author_may_not_route(author: str, hosts: list[str]) -> None:
+    world = RouteWorld()
+    world.converge("blog_web", "a.test:80", by=BOB)
+    world.ship(declare(make_spec("shop_web", "a.test/api:80", "b.test:80", image="web:1", mode=Replicated(3))))
+    start_update(world, author=author)
+    fail_rollout(world)
+    assert world.list_hosts("shop_web") == hosts
+    assert ("the routes of shop_web on a.test were not restored" in world.release.error) == (author == ANNA)
+
+
+@pytest.mark.parametrize("author", [ANNA, "a"])
+def test_rollback_skips_a_route_that_another_service_has_taken(author: str) -> None:
+    world = RouteWorld()
+    world.ship(declare(make_spec("shop_web", "a.test:80", "b.test:80", image="web:1", mode=Replicated(3))))
+    start_update(world, "c.test:80", author=author)
+    world.put("blog_web", "a.test:80")
+    fail_rollout(world)
+    assert (world.map_paths("a.test"), world.list_hosts("shop_web")) == ({"": "blog_web"}, ["b.test"])
+
+
+def test_rollback_keeps_the_current_routes_at_the_host_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(route_requests, "HOSTS_MAX", 2)
+    monkeypatch.setattr(route_requests, "HOSTS_PER_DEPLOYER_MAX", 2)
+    world = RouteWorld()
+    world.ship(declare(make_spec("shop_web", "a.test:80", "b.test:80", image="web:1", mode=Replicated(3))))
+    start_update(world, "a.test:81")
+    world.put("blog_web", "c.test:80", by=BOB)
+    fail_rollout(world)
+    assert [(route.host, route.port) for route in world.service("shop_web").spec.routes] == [("a.test", 80)]
+    assert "the limit is 2" in world.release.error
+
+
+def test_rollback_skips_its_routes_if_a_service_has_taken_the_proxies_port() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_spec("shop_web", "a.test:80", image="web:1", mode=Replicated(3))))
+    start_update(world)
+    world.put("traefik", ports=(Port(443, 443),))
+    fail_rollout(world)
+    assert world.list_hosts("shop_web") == []
