@@ -19,7 +19,7 @@ from swarm.model.specs import Route, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.conflicts import find_conflicts
 from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
-from swarm.plan.ingress.protection import find_lost_rules
+from swarm.plan.ingress.protection import find_lost_rules, is_same_rule, list_changed_rules, map_rules
 
 
 def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
@@ -37,7 +37,8 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     adjusted.
 
     A host keeps the service's current routes if its routes in `spec` would conflict with another service's routes,
-    would violate another stack's ownership, or would remove an access rule on which another service relies.
+    would violate another stack's ownership, would remove an access rule on which another service relies, or would
+    replace a rule that another service shares. Clients would then have to satisfy both the old and the new rule.
     """
     if spec.routes == service.spec.routes:
         return spec, []
@@ -46,6 +47,11 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     hosts = {conflict.host for conflict in find_conflicts(view, restored)}
     hosts.update(host for host in list_claimed_hosts(service.spec, spec) if ownership.find_foreign_hold(host))
     hosts.update(rule.source.host for rule in find_lost_rules(view, service, spec.routes) if rule.dependents)
+    current, old = map_rules(service.spec), map_rules(spec)
+    for host, key in current.keys() & old.keys() & set(list_changed_rules(service.spec, spec)):
+        others = [use.route for use in view.routes.list_uses(host) if use.service_id != service.id]
+        if any(is_same_rule(key, route, current[host, key]) for route in others):
+            hosts.add(host)
     return keep_current_routes(spec, service.spec, hosts), sorted(hosts)
 
 

@@ -1,5 +1,8 @@
 """Decides which `auth` and `allow` rules a stack's hosts have while a release is running or rolling back. Pure.
 
+A client must satisfy the rules of all services on a host, so two services with an old and a new password would lock
+everyone out. The first step that changes a rule therefore changes it for the stack's other services too.
+
 An automatic rollback undoes only the rule changes that releases have made. A change by an operator stays, because it
 may have revoked a login. A deployer could otherwise revert it by making a release fail.
 """
@@ -11,13 +14,22 @@ from collections.abc import Iterator, Mapping
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
+from swarm.model.errors import SwarmError
 from swarm.model.ids import RevisionNumber
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, make_name_key
 from swarm.model.specs import LATEST_FILE_NUMBER, ServiceSpec
-from swarm.model.stacks import Release, StackDeclaration
+from swarm.model.stacks import Release, StackDeclaration, StepVerb
 from swarm.model.store.view import StoreView
-from swarm.plan.ingress.protection import AccessRules, RuleKey, list_changed_rules, map_rules, replace_rules
+from swarm.plan.ingress.protection import (
+    AccessRules,
+    RuleKey,
+    is_same_rule,
+    list_changed_rules,
+    map_rules,
+    replace_rules,
+)
+from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_made_by_operator
 
@@ -73,3 +85,65 @@ def _iter_operator_changes(
         if follows_gap or (not revision.release and is_made_by_operator(view, revision)):
             yield from ((rule, revision) for rule in list_changed_rules(before, revision.spec))
         before = revision.spec
+
+
+def iter_rule_followers(
+    view: StoreView, release: Release, declaration: StackDeclaration, changed: Service
+) -> Iterator[tuple[Service, AccessRules]]:
+    """Yield each service of the stack that must change its rules together with `changed`, and its new rules.
+
+    `changed` has the spec that a step is about to store. Only a service whose own step is still to come follows it, and
+    only in the rules that both set. A rule that is removed ends with the last service's step.
+    """
+    stored, new = view.service(changed.id), map_rules(changed.spec)
+    rules = [rule for rule in list_changed_rules(None if stored is None else stored.spec, changed.spec) if rule in new]
+    if not rules:
+        return
+    stack = view.stacks.get(release.stack)
+    applied = set(stack.applied) if stack is not None and stack.release == release.number else set()
+    pending = {it.name: it.verb for i, it in enumerate(release.steps) if it.kind == "service" and i not in applied}
+    declared = {spec.name: spec for spec in declaration.services}
+    for service in view.stacks.list_services(release.stack):
+        verb = pending.get(service.spec.name, StepVerb.WAIT)
+        if service.id == changed.id or verb is StepVerb.WAIT:
+            continue
+        current = map_rules(service.spec)
+        shared = [rule for rule in rules if rule in current]
+        if verb is StepVerb.PROPAGATE:  # it only gets new versions of the secrets that it already uses
+            shared = [
+                rule for rule in shared if rule[1] == "auth" and _get_secret(current, rule) == _get_secret(new, rule)
+            ]
+        # The file may give the service a rule of its own, which clients must satisfy as well.
+        spec = declared.get(service.spec.name) if shared else None
+        wanted = new | ({} if spec is None else _map_pinned_rules(view, spec))
+        if updates := {rule: wanted[rule] for rule in shared if not is_same_rule(rule[1], current[rule], wanted[rule])}:
+            yield service, updates
+
+
+def _map_pinned_rules(view: StoreView, spec: ServiceSpec) -> AccessRules:
+    """Return the rules of a declared spec with their secrets' versions, or none if such a secret is unusable."""
+    try:
+        return map_rules(pin_file_versions(view, evolve(spec, task=evolve(spec.task, files=()))))
+    except SwarmError:
+        return {}  # the service's own step reports the problem
+
+
+def _get_secret(rules: AccessRules, rule: RuleKey) -> str:
+    route = rules[rule]
+    return "" if route is None else route.auth.casefold()
+
+
+def restore_follower_rules(view: StoreView, service: Service, restored: StackDeclaration, since: int) -> ServiceSpec:
+    """Return the service's current spec, with the rules of `restored` if a release from number `since` on has revised it.
+
+    An automatic rollback uses this for a service that it otherwise leaves alone, because that service may have followed
+    another service's step.
+    """
+    if not any(revision.release >= since for revision in view.revisions_of(service.id)):
+        return service.spec
+    rules: AccessRules = {}
+    for spec in sorted(restored.services, key=lambda spec: spec.name == service.spec.name):  # its own rules win
+        rules |= map_rules(spec)
+    current = map_rules(service.spec)
+    changed = [rule for rule in current if rule in rules and not is_same_rule(rule[1], current[rule], rules[rule])]
+    return replace_rules(service.spec, {rule: rules[rule] for rule in changed})

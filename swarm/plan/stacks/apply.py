@@ -23,7 +23,7 @@ from swarm.model.stacks import Release, ReleasePhase, ReleaseStep, StackDeclarat
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
-from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
+from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules, is_same_rule, map_rules, replace_rules
 from swarm.plan.ingress.rollback import keep_current_routes
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes, find_author
@@ -37,6 +37,8 @@ from swarm.plan.requests.services import TemplateCheck
 from swarm.plan.requests.transactions import check_manager_versions, set_change_authors
 from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
+from swarm.plan.services.revise import revise_service
+from swarm.plan.stacks.access_rules import iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
 from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
@@ -94,8 +96,47 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
     changes = authorize_changes(view, changes, ctx.author, departing)
     changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, _iter_intended_specs(view, ctx))
+    changes, outdated = _revise_rule_followers(view, ctx, step, changes)
+    warnings = tuple([warning for warning in warnings if not warning.startswith(outdated)])
     check_manager_versions(view, changes)
     return set_change_authors(view, changes, ctx.author, ctx.now), (*warnings, *ended_rules)
+
+
+def _revise_rule_followers(
+    view: StoreView, ctx: StepContext, step: ReleaseStep, changes: Transaction
+) -> tuple[Transaction, tuple[str, ...]]:
+    """Extend a step's transaction so that a changed `auth` or `allow` rule changes for the stack's other services too.
+
+    Also return the beginnings of the step's warnings that no longer apply, because the services' rules now agree.
+    """
+    objects = [change.object for change in changes if isinstance(change, Create | Update)]
+    written = {it.spec.name: it for it in objects if isinstance(it, Service)}
+    if step.kind != "service" or step.name not in written:
+        return changes, ()
+    changed, outdated = written[step.name], []
+    for service, rules in iter_rule_followers(view, ctx.release, ctx.declaration, changed):
+        name = service.spec.name
+        # The service may also inherit a rule in this transaction, and can have only one new revision.
+        spec = replace_rules(written.get(name, service).spec, rules)
+        note = f"access rules changed together with {step.name}"
+        revised = revise_service(view, service, spec, ctx.now, author=ctx.author, note=note)
+        try:
+            revised = authorize_changes(view, revised, ctx.author)
+        except SwarmError:
+            continue  # the service's own step decides whether the author may make its change
+        others = [change for change in changes if not _is_change_of_service(change, service)]
+        changes = (*others, *(_mark_change(view, ctx, change, service) for change in revised))
+        own = map_rules(changed.spec)
+        agreed = [(host, key) for (host, key), route in rules.items() if is_same_rule(key, route, own[host, key])]
+        outdated += [f"services {step.name} and {name} differ in `{key}` for {host};" for host, key in agreed]
+    return changes, tuple(outdated)
+
+
+def _is_change_of_service(change: Change, service: Service) -> bool:
+    match change:
+        case Update(object=Service(id=id)) | Create(object=Revision(service_id=id)):
+            return id == service.id
+    return False
 
 
 def build_step_skipping_routes(

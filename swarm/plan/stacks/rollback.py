@@ -26,7 +26,7 @@ from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.services.job_triggers import is_job
-from swarm.plan.stacks.access_rules import keep_operator_rules
+from swarm.plan.stacks.access_rules import keep_operator_rules, restore_follower_rules
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
@@ -128,10 +128,18 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     left_out |= existing - declared - _collect_service_names([*applied, *superseded], StepVerb.CREATE)
     left_out |= existing - _collect_service_names(attempted if release.phase is ReleasePhase.ROLLOUT else applied)
     changed = {(step.kind, step.name) for step in attempted}
+    services = [spec for spec in restored.services if spec.name not in left_out]
+    since = target.number + 1 if release.phase is ReleasePhase.ROLLOUT else release.number
+    for service in view.stacks.list_services(stack.name):
+        if service.spec.name in left_out and service.spec.routes:
+            spec = restore_follower_rules(view, service, restored, since)
+            if spec != service.spec:
+                services.append(strip_operational_state(spec))
+                left_out.remove(spec.name)
     return evolve(
         restored,
         files=tuple([file for file in restored.files if (file.kind.value, file.name) in changed]),
-        services=tuple([spec for spec in restored.services if spec.name not in left_out]),
+        services=tuple(services),
         left_out=tuple(sorted(left_out)),
     )
 

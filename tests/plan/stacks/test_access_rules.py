@@ -1,0 +1,82 @@
+"""Tests releases that change the `auth` or `allow` rule of a host with several services."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.model.specs import Dependency, StartCondition
+from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackDeclaration
+from tests.plan.ingress.admission_world import ANNA, ROLLS_BACK, RouteWorld, make_spec
+from tests.plan.stacks.world import declare, job, secret
+
+
+def declare_version(version: int, key: str, **api_fields: Any) -> StackDeclaration:
+    """Declare `api`, and `web` which starts after it. No client satisfies the rules of two different versions."""
+    rule = "auth=shop_logins" if key == "auth" else f"allow=10.{version}.0.0/16"
+    api = make_spec("shop_api", "a.test/api:80", image=f"api:{version}", **api_fields)
+    web = make_spec("shop_web", f"a.test:80,{rule}", image=f"web:{version}", after=(Dependency("shop_api"),))
+    return declare(api, web, files=(secret(b"ann:%d" % version, "shop_logins"),) if key == "auth" else ())
+
+
+def watch_rules(world: RouteWorld) -> list[object]:
+    """Return a live list of the rules that the host has in turn. A lockout fails the test."""
+    history: list[object] = []
+
+    def record(*_: object) -> None:
+        site = world.get_site("a.test")
+        assert site.logins != (), "nobody can reach the host"
+        if (site.logins, site.allow) not in history[-1:]:
+            history.append((site.logins, site.allow))
+
+    record()
+    world.checks.append(record)
+    return history
+
+
+@pytest.mark.parametrize("key", ["auth", "allow"])
+def test_rule_switches_at_once_in_a_deploy_and_in_a_manual_rollback(key: str) -> None:
+    world = RouteWorld()
+    world.ship(declare_version(1, key), author=ANNA)
+    history = watch_rules(world)
+    assert not [it for it in world.deploy(declare_version(2, key), author=ANNA).warnings if "differ" in it]
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    world.pass_time(30)
+    assert world.release.kind is ReleaseKind.DEPLOY
+    assert world.deploy(declare_version(2, key)).steps == ()
+    assert world.roll_back_stack(author=ANNA).problems == ()
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    assert len(history) == 3 and history[0] == history[2]
+
+
+@pytest.mark.parametrize("key", ["auth", "allow"])
+@pytest.mark.parametrize("broken", ["api:2", "web:2"])
+@pytest.mark.parametrize("policy", [FailurePolicy.PAUSE, FailurePolicy.ROLLBACK])
+@pytest.mark.parametrize("api_fields", [{}, {"update": ROLLS_BACK}])
+def test_failed_release_locks_nobody_out(key: str, broken: str, policy: FailurePolicy, api_fields: Any) -> None:
+    world = RouteWorld()
+    world.ship(declare_version(1, key, **api_fields), author=ANNA)
+    history = watch_rules(world)
+    world.broken.add(broken)
+    release = world.ship(declare_version(2, key, **api_fields), policy, author=ANNA)
+    if policy is FailurePolicy.ROLLBACK:
+        assert release.result is ReleaseResult.ROLLED_BACK, release.error
+        assert len(history) == 3 and history[0] == history[2]
+        assert world.deploy(declare_version(1, key, **api_fields)).steps == ()
+
+
+@pytest.mark.parametrize("key", ["auth", "allow"])
+def test_failure_before_the_rollout_restores_the_rule_without_replacing_tasks(key: str) -> None:
+    world = RouteWorld()
+    old, new = declare_version(1, key), declare_version(2, key)
+    world.ship(declare(evolve(old.services[1], after=()), files=old.files))
+    history, tasks = watch_rules(world), world.running_ids()
+    world.broken.add("migrate:2")
+    after = (Dependency("shop_migrate", StartCondition.COMPLETED),)
+    web = evolve(new.services[1], after=after)
+    declaration = declare(new.services[0], job("migrate", "migrate:2", "api"), web, files=new.files)
+    assert world.ship(declaration, FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
+    assert len(history) == 3 and history[0] == history[2]
+    assert world.running_ids() == tasks
