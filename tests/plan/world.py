@@ -106,6 +106,8 @@ class World:
         """The programs (the `version` of a spec) whose tasks fail at startup."""
         self.refused: set[str] = set()
         """The programs that every node rejects."""
+        self.full: set[NodeId] = set()
+        """The nodes that have no disk space for a new image."""
         self.slow: set[str] = set()
         """The images whose prefetch does not finish."""
         self.finishing: set[str] = set()
@@ -336,7 +338,8 @@ class World:
                 continue  # The task has not been sent to its node yet.
             request = find_unanswered_request(task)
             if request is not None and request.image not in self.slow:
-                self.answer_prefetch(task.id, "no such image" if request.image in self.refused else "")
+                no_space = "failed to register layer: no space left on device" if task.node_id in self.full else ""
+                self.answer_prefetch(task.id, "no such image" if request.image in self.refused else no_space)
                 moved = True
                 continue
             state = self._step(to_assigned_task(task))

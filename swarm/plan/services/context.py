@@ -188,7 +188,11 @@ class ServiceContext:
 
     def get_prefetch_state(self, task: Task) -> PrefetchState | None:
         """Return how far a live task's node is with pulling the current revision's image, or None if it was not asked."""
-        result = get_prefetch_result(task, self.prefetch_id) if task.prefetch is not None and task.is_live else None
+        result = (
+            get_prefetch_result(self.view, task, self.prefetch_id)
+            if task.prefetch is not None and task.is_live
+            else None
+        )
         return None if result is None else result.state
 
     def plan_again(self, slot_id: SlotId) -> None:

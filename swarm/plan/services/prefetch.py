@@ -13,6 +13,9 @@ from swarm.plan.scheduler.filters import has_required_platform
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.volumes.directories import do_managers_support_version
 
+_NO_SPACE_ERROR = "no space left on device"
+"""The text of ENOSPC, which the Docker Engine includes in the error of a pull."""
+
 
 def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
     """Return True if the node of `task` can be asked to pull the image of `spec`."""
@@ -56,8 +59,21 @@ def request_prefetch(task: Task, spec: ServiceSpec, request_id: str) -> Advance:
     return Advance(task.id, prefetch=PrefetchRequest(request_id, runtime.image, runtime.registry_auth))
 
 
-def get_prefetch_result(task: Task, request_id: str) -> PrefetchResult | None:
-    """Return the state of the task's request with this ID, or None if the task has no such request."""
+def get_prefetch_result(view: StoreView, task: Task, request_id: str) -> PrefetchResult | None:
+    """Return the state of the task's request with this ID, or None if the task has no such request.
+
+    A pull that ran out of disk space on a node that accepts no new tasks counts as successful. The failure says nothing
+    about the image, and the successor will run on another node, so it must not stop an update or a release.
+    """
+    result = _get_reported_result(task, request_id)
+    if result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower():
+        node = view.node(task.node_id)
+        if node is not None and not node.description.executors:
+            return PrefetchResult(request_id, PrefetchState.PULLED)
+    return result
+
+
+def _get_reported_result(task: Task, request_id: str) -> PrefetchResult | None:
     if task.prefetch is None or task.prefetch.id != request_id:
         return None
     result = task.status.prefetch
@@ -66,5 +82,5 @@ def get_prefetch_result(task: Task, request_id: str) -> PrefetchResult | None:
 
 def find_unanswered_request(task: Task) -> PrefetchRequest | None:
     """Return the running task's request if its node has reported neither success nor failure yet."""
-    result = None if task.prefetch is None or not task.is_up else get_prefetch_result(task, task.prefetch.id)
+    result = None if task.prefetch is None or not task.is_up else _get_reported_result(task, task.prefetch.id)
     return task.prefetch if result is not None and result.state is PrefetchState.PULLING else None

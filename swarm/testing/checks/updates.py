@@ -86,7 +86,8 @@ def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
         assert isinstance(spec.task.runtime, ContainerSpec)
         request, result = old_task.prefetch, old_task.status.prefetch
         is_requested = request is not None and request.image == spec.task.runtime.image
-        if not is_requested or result is None or result.state is not PrefetchState.PULLED:
+        is_pulled = result is not None and result.state is PrefetchState.PULLED
+        if not is_requested or not (is_pulled or _ran_out_of_space(store, old_task)):
             return f"{stopped} before its node had image {spec.task.runtime.image}"
     for needed in spec.after:
         other = store.get_service_by_name(needed.service)
@@ -114,6 +115,12 @@ def _must_prefetch(store: Store, old_task: Task, old_spec: ServiceSpec, spec: Se
         and compile_constraints(spec.task.placement.constraints).matches(node)
         and all(other.description.version >= PREFETCH_VERSION for other in store.nodes())
     )
+
+
+def _ran_out_of_space(store: Store, task: Task) -> bool:
+    """Return True if the task's node accepts no new tasks and had no disk space for the requested image."""
+    node, result = store.node(task.node_id), task.status.prefetch
+    return node is not None and not node.description.executors and result is not None and "no space" in result.error
 
 
 def _was_ever_met(store: Store, service_id: ServiceId, condition: StartCondition) -> bool:

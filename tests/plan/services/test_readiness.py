@@ -546,3 +546,18 @@ def test_bad_image_stops_no_task_on_a_node_that_accepts_no_new_tasks() -> None:
     world.declare(make_web("bad", mode=Replicated(1)))
     world.pass_time(60)
     assert [task.id for task in world.running()] == [old.id]
+
+
+@pytest.mark.parametrize(("accepts_tasks", "state"), [(False, UpdateState.COMPLETED), (True, UpdateState.PAUSED)])
+def test_lack_of_space_for_the_image_pauses_an_update_only_if_the_node_accepts_tasks(accepts_tasks, state) -> None:
+    world = start_world(mode=Replicated(1))
+    (old,) = world.running()
+    node = world.store.node(old.node_id)
+    world.full.add(node.id)
+    if not accepts_tasks:
+        world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    world.declare(make_web("new", mode=Replicated(1)))
+    world.pass_time(60)
+    (running,) = world.running()
+    assert world.update_state() is state
+    assert (running.id == old.id) is accepts_tasks

@@ -9,6 +9,7 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.model.changes import Update
 from swarm.model.errors import SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
@@ -126,6 +127,17 @@ def test_missing_image_fails_the_release_before_anything_changes() -> None:
     assert (release.result, release.phase) == (ReleaseResult.FAILED, ReleasePhase.PREPARE)
     assert "shop_worker cannot get image worker:2" in release.error
     assert (world.running_ids(), world.runs(), world.secrets("shop_pw")) == (before, ["migrate:1"], [1])
+
+
+def test_node_with_a_full_disk_does_not_fail_the_release() -> None:
+    world = StackWorld()
+    world.ship(declare(service("web", "web:1", mode=Replicated(1))))
+    (old,) = world.running("shop_web")
+    node = world.store.node(old.node_id)
+    world.full.add(node.id)
+    world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    assert world.ship(declare(service("web", "web:2", mode=Replicated(1)))).result is ReleaseResult.SUCCEEDED
+    assert [task.node_id != node.id for task in world.running("shop_web")] == [True]
 
 
 def test_one_task_carries_the_pulls_of_several_images_in_turn() -> None:
