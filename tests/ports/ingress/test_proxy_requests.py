@@ -17,9 +17,10 @@ import h2.events
 import pytest
 import trio
 
+from swarm.model.addresses.published_ports import PROXY_DESTINATIONS
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.logins import hash_login
-from swarm.plan.ingress.proxy_config import SLOT_ADDRESSES, SLOT_MS
+from swarm.plan.ingress.proxy_config import SLOT_MS
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS, RouteTarget, Site
 from tests.ports.ingress.rig import TIMEOUT_S, Rig, connect_tls, fetch, make_site
 
@@ -36,7 +37,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 def compute_slot() -> int:
-    return int(time.time() * 1000) // SLOT_MS % SLOT_ADDRESSES.num_addresses
+    return int(time.time() * 1000) // SLOT_MS % PROXY_DESTINATIONS.num_addresses
 
 
 def test_longest_path_wins_by_whole_segments(rig: Rig) -> None:
@@ -213,7 +214,7 @@ def test_connections_are_reused_only_within_their_time_slot(rig: Rig, protocol: 
         assert time.monotonic() < deadline, "no connection was reused"
         earliest = compute_slot()
         seen = fetch("a.test", method="POST").seen
-        slot = int(ip_address(seen["address"])) - int(SLOT_ADDRESSES.network_address)
+        slot = int(ip_address(seen["address"])) - int(PROXY_DESTINATIONS.network_address)
         assert earliest - 1 <= slot <= compute_slot()  # HAProxy reads its clock once for each round of its event loop
         requests[seen["connection"]] += 1
         slots.add(slot)
