@@ -65,11 +65,16 @@ def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Rout
     """Return the routes with the target ports on which the tasks of the rollback spec `target` listen.
 
     If `target` forwards a route's hidden port to a different target port, the route gets that port and its protocol.
+    A route whose protocol has changed may have a new hidden port, so it is matched by its host and path instead.
     """
-    backends = {route.hidden_port: route for route in target.routes if route.hidden_port}
-    return [
-        evolve(route, port=old.port, protocol=old.protocol)
-        if (old := backends.get(route.hidden_port)) and old.port != route.port
-        else route
-        for route in routes
-    ]
+    by_number = {route.hidden_port: route for route in target.routes if route.hidden_port}
+    by_path = {(route.host, route.path): route for route in target.routes if route.port}
+
+    def restore(route: Route) -> Route:
+        old = by_number.get(route.hidden_port)
+        if old is None and route.port:
+            same_path = by_path.get((route.host, route.path))
+            old = same_path if same_path is not None and same_path.protocol is not route.protocol else None
+        return route if old is None or old.port == route.port else evolve(route, port=old.port, protocol=old.protocol)
+
+    return list(map(restore, routes))

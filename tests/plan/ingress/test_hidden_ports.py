@@ -224,3 +224,13 @@ def test_each_number_has_one_service_and_one_port(steps: list[tuple[str, dict[st
         assert all(world.store.routes.get_hidden_port_owner(number) == world.service(name).id for number in targets)
         for task in world.running(name) if converges else ():
             assert set(list_hidden_ports(spec)) <= set(list_hidden_ports(world.store.spec_of(task) or make_spec(name)))
+
+
+def test_rollback_restores_port_and_protocol_but_keeps_a_later_rule() -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80", update=ROLLS_BACK)
+    (old,) = world.service().spec.routes
+    world.broken.add("app:2")
+    world.put("web", "a.test:9000,protocol=h2c", image="app:2", update=ROLLS_BACK)
+    world.converge("web", "a.test:9000,protocol=h2c,allow=10.0.0.0/8", image="app:2", update=ROLLS_BACK)
+    assert world.service().spec.routes == (evolve(old, allow=("10.0.0.0/8",)),)
