@@ -4,18 +4,20 @@ A client must satisfy the rules of all services on a host, so two services with 
 everyone out. The first step that changes a rule therefore changes it for the stack's other services too.
 
 An automatic rollback undoes only the rule changes that releases have made. A change by an operator stays, because it
-may have revoked a login. A deployer could otherwise revert it by making a release fail.
+may have revoked a login. A deployer could otherwise revert it by making a release fail. For the same reason, a
+release does not override a rule that an operator sets while it is running.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
 from swarm.model.errors import SwarmError
-from swarm.model.ids import RevisionNumber
+from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, make_name_key
 from swarm.model.specs import LATEST_FILE_NUMBER, ServiceSpec
@@ -35,12 +37,7 @@ from swarm.plan.stacks.history import is_made_by_operator
 
 
 def keep_operator_rules(view: StoreView, target: Release, declaration: StackDeclaration) -> StackDeclaration:
-    """Return the declaration of an automatic rollback to `target`, with the rule changes that operators have made since.
-
-    A rule that an operator has set applies to all services on its host, because the rollback may move the host to
-    another service. Its secret gets the content that the operator chose. A rule that an operator has removed is removed
-    only from that service, because the host may still rely on another service's rule.
-    """
+    """Return the declaration of an automatic rollback to `target`, with the rule changes that operators have made since."""
     if not any(spec.routes for spec in declaration.services):
         return declaration
     snapshot = {spec.name: spec for spec in load_parts(view, target.stack, target.parts).services}
@@ -49,6 +46,43 @@ def keep_operator_rules(view: StoreView, target: Release, declaration: StackDecl
         for service in view.stacks.list_services(target.stack)
         for rule, revision in _iter_operator_changes(view, service, target, snapshot)
     }
+    return _apply_rule_changes(view, declaration, latest_changes)
+
+
+def keep_concurrent_rules(
+    view: StoreView, release: Release, declaration: StackDeclaration, now: Instant
+) -> StackDeclaration:
+    """Return the declaration of a running release, with the rules that operators have set since it began.
+
+    Otherwise a step that comes after such a change would undo it, and for example restore a revoked login. A rule that
+    an operator has removed is not exempt: if the stack file has it, the release protects the host again.
+    """
+    if not any(spec.routes for spec in declaration.services):
+        return declaration
+    latest_changes = {
+        (service.spec.name, rule): revision
+        for service in view.stacks.list_services(release.stack)
+        for before, revision in pairwise(view.revisions_of(service.id))
+        # A time in the future is due to the clock of an earlier leader, so that revision predates the release.
+        if release.created_at < revision.created_at <= now
+        and not revision.release
+        and is_made_by_operator(view, revision)
+        for rule in list_changed_rules(before.spec, revision.spec)
+    }
+    kept = {key: revision for key, revision in latest_changes.items() if key[1] in map_rules(revision.spec)}
+    return _apply_rule_changes(view, declaration, kept) if kept else declaration
+
+
+def _apply_rule_changes(
+    view: StoreView, declaration: StackDeclaration, latest_changes: Mapping[tuple[str, RuleKey], Revision]
+) -> StackDeclaration:
+    """Return the declaration with operators' changes. `latest_changes` maps a service's name and one of its rules to
+    the last revision in which an operator changed that rule.
+
+    A rule that an operator has set applies to all services on its host, because the release may move the host to
+    another service. Its secret gets the content that the operator chose. A rule that an operator has removed is removed
+    only from that service, because the host may still rely on another service's rule.
+    """
     revisions = {revision.id: revision for revision in latest_changes.values()}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
     kept: AccessRules = {}
@@ -62,7 +96,7 @@ def keep_operator_rules(view: StoreView, target: Release, declaration: StackDecl
             kept[rule] = route
         elif secret := view.files.resolve_reference(make_auth_reference(route)):
             # As in any rollback, a secret that does not belong to the stack is used at its latest version.
-            is_own = secret.labels.get(STACK_LABEL) == target.stack
+            is_own = secret.labels.get(STACK_LABEL) == declaration.name
             kept[rule] = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
             contents[make_name_key(secret.kind, secret.name)] = secret.data
     files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]

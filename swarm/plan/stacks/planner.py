@@ -45,7 +45,7 @@ from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.services.job_triggers import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
-from swarm.plan.stacks.access_rules import keep_operator_rules
+from swarm.plan.stacks.access_rules import keep_concurrent_rules, keep_operator_rules
 from swarm.plan.stacks.apply import StepContext, build_step_skipping_routes, build_step_transaction
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.inventory import read_inventory
@@ -236,6 +236,8 @@ def _advance_release(
     if is_rolling_back and status.ready and (target := view.stacks.get_release(stack.name, release.restores)):
         # An operator may have changed a rule since the rollback was planned.
         ctx = evolve(ctx, declaration=keep_operator_rules(view, target, ctx.declaration))
+    elif status.ready:
+        ctx = evolve(ctx, declaration=keep_concurrent_rules(view, release, ctx.declaration, now))
     refusal: StepFailure | None = None
     # A rollback gives up a route only as a last resort, because another step may yet remove the obstacle.
     may_skip_routes = is_rolling_back and not status.is_busy

@@ -80,3 +80,33 @@ def test_failure_before_the_rollout_restores_the_rule_without_replacing_tasks(ke
     assert world.ship(declaration, FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
     assert len(history) == 3 and history[0] == history[2]
     assert world.running_ids() == tasks
+
+
+@pytest.mark.parametrize("key", ["auth", "allow"])
+@pytest.mark.parametrize("is_during_release", [True, False])
+def test_release_overrides_an_operators_rule_only_if_it_began_later(key: str, is_during_release: bool) -> None:
+    def change_rule() -> object:
+        if key == "auth":
+            world.put_secret("shop_logins", b"ann:secret")
+        else:
+            world.put("shop_web", "a.test:80,allow=192.0.2.0/24", image="web:1")
+        site = world.get_site("a.test")
+        return site.logins, site.allow
+
+    world = RouteWorld()
+    old = declare_version(1, key)
+    old = evolve(old, services=(evolve(old.services[0], routes=()), old.services[1]))
+    api, web = declare_version(2, key).services
+    new = evolve(old, services=(evolve(api, routes=()), evolve(web, routes=old.services[1].routes)))
+    world.ship(old)
+    chosen = None if is_during_release else change_rule()
+    world.pass_time(1)
+    world.slow.add("api:2")
+    world.deploy(new)
+    world.pass_time(1)
+    chosen = chosen or change_rule()
+    world.slow.clear()
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    site = world.get_site("a.test")
+    assert set(world.images("web")) == {"web:2"}
+    assert ((site.logins, site.allow) == chosen) is is_during_release
