@@ -189,7 +189,7 @@ class ServiceContext:
     def get_prefetch_state(self, task: Task) -> PrefetchState | None:
         """Return how far a live task's node is with pulling the current revision's image, or None if it was not asked."""
         result = (
-            get_prefetch_result(self.view, task, self.prefetch_id)
+            get_prefetch_result(self.view, task, self.spec, self.prefetch_id)
             if task.prefetch is not None and task.is_live
             else None
         )

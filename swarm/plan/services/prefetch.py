@@ -5,11 +5,11 @@ from __future__ import annotations
 from swarm.model.changes import Advance
 from swarm.model.objects import Node, Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
-from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.states import NodeState
+from swarm.model.specs import ContainerSpec, Global, GlobalJob, ServiceSpec
+from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PREFETCH_VERSION
-from swarm.plan.scheduler.filters import has_required_platform
+from swarm.plan.scheduler.filters import find_static_failure, has_required_platform
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.volumes.directories import do_managers_support_version
 
@@ -59,18 +59,30 @@ def request_prefetch(task: Task, spec: ServiceSpec, request_id: str) -> Advance:
     return Advance(task.id, prefetch=PrefetchRequest(request_id, runtime.image, runtime.registry_auth))
 
 
-def get_prefetch_result(view: StoreView, task: Task, request_id: str) -> PrefetchResult | None:
-    """Return the state of the task's request with this ID, or None if the task has no such request.
+def get_prefetch_result(view: StoreView, task: Task, spec: ServiceSpec, request_id: str) -> PrefetchResult | None:
+    """Return the state of the task's request with this ID for the image of `spec`, or None if it has no such request.
 
-    A pull that ran out of disk space on a node that accepts no new tasks counts as successful. The failure says nothing
-    about the image, and the successor will run on another node, so it must not stop an update or a release.
+    A pull that ran out of disk space counts as successful if the task's successor will run on another node. That failure
+    says nothing about the image, so it must not stop an update or a release.
     """
     result = _get_reported_result(task, request_id)
-    if result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower():
-        node = view.node(task.node_id)
-        if node is not None and not node.description.executors:
-            return PrefetchResult(request_id, PrefetchState.PULLED)
+    is_out_of_space = (
+        result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower()
+    )
+    if is_out_of_space and _will_successor_move(view, task, spec):
+        return PrefetchResult(request_id, PrefetchState.PULLED)
     return result
+
+
+def _will_successor_move(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
+    """Return True if the task's node accepts no new tasks, and another node can run its successor with this spec."""
+    node, runtime = view.node(task.node_id), spec.task.runtime
+    if node is None or node.description.executors or isinstance(spec.mode, Global | GlobalJob):
+        return False
+    if isinstance(runtime, ContainerSpec) and any(mount.type is MountType.VOLUME for mount in runtime.mounts):
+        return False  # the volume's data may be on this node only
+    requirements = build_requirements(spec, view.networks, view.images)
+    return any(find_static_failure(requirements, other) is None for other in view.nodes())
 
 
 def _get_reported_result(task: Task, request_id: str) -> PrefetchResult | None:

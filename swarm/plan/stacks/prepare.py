@@ -87,7 +87,7 @@ class ImagePulls:
         self.carriers = {image: id for image, id in self.carriers.items() if image in pending}
         for image, spec in pending.items():
             task = view.task(self.carriers.pop(image, TaskId("")))
-            result = None if task is None else get_prefetch_result(view, task, request_ids[spec.name])
+            result = None if task is None else get_prefetch_result(view, task, spec, request_ids[spec.name])
             if task is None or result is None:
                 continue
             if result.state is PrefetchState.FAILED:

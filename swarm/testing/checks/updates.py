@@ -87,7 +87,7 @@ def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
         request, result = old_task.prefetch, old_task.status.prefetch
         is_requested = request is not None and request.image == spec.task.runtime.image
         is_pulled = result is not None and result.state is PrefetchState.PULLED
-        if not is_requested or not (is_pulled or _ran_out_of_space(store, old_task)):
+        if not is_requested or not (is_pulled or _is_leaving_full_node(store, old_task, step)):
             return f"{stopped} before its node had image {spec.task.runtime.image}"
     for needed in spec.after:
         other = store.get_service_by_name(needed.service)
@@ -117,10 +117,14 @@ def _must_prefetch(store: Store, old_task: Task, old_spec: ServiceSpec, spec: Se
     )
 
 
-def _ran_out_of_space(store: Store, task: Task) -> bool:
-    """Return True if the task's node accepts no new tasks and had no disk space for the requested image."""
-    node, result = store.node(task.node_id), task.status.prefetch
-    return node is not None and not node.description.executors and result is not None and "no space" in result.error
+def _is_leaving_full_node(store: Store, task: Task, step: Task) -> bool:
+    """Return True if the task's node had no disk space for the image and accepts no new tasks, but another node does,
+    and the successor `step` is not assigned to a node yet.
+    """
+    result = task.status.prefetch
+    accepting = {node.id for node in store.nodes() if node.description.executors}
+    is_out_of_space = result is not None and "no space" in result.error
+    return is_out_of_space and bool(accepting) and task.node_id not in accepting and not step.node_id
 
 
 def _was_ever_met(store: Store, service_id: ServiceId, condition: StartCondition) -> bool:

@@ -561,3 +561,19 @@ def test_lack_of_space_for_the_image_pauses_an_update_only_if_the_node_accepts_t
     (running,) = world.running()
     assert world.update_state() is state
     assert (running.id == old.id) is accepts_tasks
+
+
+@pytest.mark.parametrize("obstacle", ["global", "volume", "constraint", "all nodes are full"])
+def test_lack_of_space_stops_no_task_whose_successor_cannot_run_elsewhere(obstacle: str) -> None:
+    shapes = SHAPES | {"constraint": {"placement": Placement(("node.id==a",))}}
+    fields = {"mode": Replicated(1)} | shapes.get(obstacle, {})
+    world = start_world(**fields)
+    old = world.running()[0]
+    for node in list(world.store.nodes()):
+        if node.id == old.node_id or obstacle not in shapes:
+            world.full.add(node.id)
+            world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    world.declare(make_web("new", **fields))
+    world.pass_time(60)
+    assert old.id in [task.id for task in world.running()]
+    assert world.update_state() is UpdateState.PAUSED
