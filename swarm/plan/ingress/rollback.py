@@ -38,7 +38,8 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
 
     A host keeps the service's current routes if its routes in `spec` would conflict with another service's routes,
     would violate another stack's ownership, would remove an access rule on which another service relies, or would
-    replace a rule that another service shares. Clients would then have to satisfy both the old and the new rule.
+    replace a rule that another service shares. Replacing a shared rule on only one service would force clients to
+    satisfy both the old and the new rule.
     """
     if spec.routes == service.spec.routes:
         return spec, []

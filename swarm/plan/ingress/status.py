@@ -188,7 +188,7 @@ class RouteAssessor:
     def _check_tasks(self, service: Service, route: Route, fallback: str) -> Iterator[RouteProblem]:
         """Yield a problem if no running task serves the route, or if some tasks accept no connections on its target port.
 
-        `fallback` is the result of `_find_fallback`.
+        `fallback` names the service that receives a canary's requests while the canary has no task, or is empty.
         """
         serving = 0
         closed: list[tuple[Task, int]] = []

@@ -10,6 +10,7 @@ release does not override a rule that an operator sets while it is running.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
@@ -79,28 +80,33 @@ def _apply_rule_changes(
     """Return the declaration with operators' changes. `latest_changes` maps a service's name and one of its rules to
     the last revision in which an operator changed that rule.
 
-    A rule that an operator has set applies to all services on its host, because the release may move the host to
-    another service. Its secret gets the content that the operator chose. A rule that an operator has removed is removed
-    only from that service, because the host may still rely on another service's rule.
+    A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
+    because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
+    The rule's secret gets the content that the operator chose. A rule that an operator has removed is removed only from
+    that service, because the host may still rely on another service's rule.
     """
     revisions = {revision.id: revision for revision in latest_changes.values()}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
-    kept: AccessRules = {}
-    removed: dict[str, AccessRules] = {}
+    declared = {spec.name: map_rules(spec) for spec in declaration.services}
+    own: dict[str, AccessRules] = defaultdict(dict)
+    shared: dict[str, AccessRules] = defaultdict(dict)
     contents: dict[str, bytes] = {}
     for (name, rule), revision in sorted(latest_changes.items(), key=lambda item: item[1].version):
         route = sources[revision.id].get(rule)
-        if route is None:
-            removed.setdefault(name, {})[rule] = None
-        elif rule[1] == "allow":
-            kept[rule] = route
-        elif secret := view.files.resolve_reference(make_auth_reference(route)):
+        if route is not None and rule[1] == "auth":
+            if (secret := view.files.resolve_reference(make_auth_reference(route))) is None:
+                continue
             # As in any rollback, a secret that does not belong to the stack is used at its latest version.
             is_own = secret.labels.get(STACK_LABEL) == declaration.name
-            kept[rule] = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
+            route = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
             contents[make_name_key(secret.kind, secret.name)] = secret.data
+        own[name][rule] = route
+        replaced = declared.get(name, {}).get(rule)
+        for other, rules in declared.items() if route is not None else ():
+            if rule not in rules or is_same_rule(rule[1], rules[rule], replaced):
+                shared[other][rule] = route
     files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
-    services = [replace_rules(spec, removed.get(spec.name, {}) | kept) for spec in declaration.services]
+    services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, files=tuple(files), services=tuple(services))
 
 
@@ -124,10 +130,10 @@ def _iter_operator_changes(
 def iter_rule_followers(
     view: StoreView, release: Release, declaration: StackDeclaration, changed: Service
 ) -> Iterator[tuple[Service, AccessRules]]:
-    """Yield each service of the stack that must change its rules together with `changed`, and its new rules.
+    """Yield each other service whose access rules must change in the same transaction as `changed`, with its new rules.
 
-    `changed` has the spec that a step is about to store. Only a service whose own step is still to come follows it, and
-    only in the rules that both set. A rule that is removed ends with the last service's step.
+    `changed` has the spec that a step is about to store. A service is included only if its own step is still pending,
+    and only for rules that both services set. Removing a rule is not propagated: each service drops it in its own step.
     """
     stored, new = view.service(changed.id), map_rules(changed.spec)
     rules = [rule for rule in list_changed_rules(None if stored is None else stored.spec, changed.spec) if rule in new]
@@ -136,7 +142,13 @@ def iter_rule_followers(
     stack = view.stacks.get(release.stack)
     applied = set(stack.applied) if stack is not None and stack.release == release.number else set()
     pending = {it.name: it.verb for i, it in enumerate(release.steps) if it.kind == "service" and i not in applied}
-    declared = {spec.name: spec for spec in declaration.services}
+    declared = {spec.name: _map_pinned_rules(view, spec) for spec in declaration.services}
+    disputed = {
+        rule
+        for rule in rules
+        for it in declared.values()
+        if rule in it and not is_same_rule(rule[1], it[rule], new[rule])
+    }
     for service in view.stacks.list_services(release.stack):
         verb = pending.get(service.spec.name, StepVerb.WAIT)
         if service.id == changed.id or verb is StepVerb.WAIT:
@@ -148,14 +160,18 @@ def iter_rule_followers(
                 rule for rule in shared if rule[1] == "auth" and _get_secret(current, rule) == _get_secret(new, rule)
             ]
         # The file may give the service a rule of its own, which clients must satisfy as well.
-        spec = declared.get(service.spec.name) if shared else None
-        wanted = new | ({} if spec is None else _map_pinned_rules(view, spec))
+        own = declared.get(service.spec.name, {})
+        wanted = new | own
+        if verb is not StepVerb.PROPAGATE:
+            # A service that leaves the host keeps its rule if the file has different ones. Its rule may be the
+            # strictest, and the service that takes it over may not exist yet.
+            shared = [rule for rule in shared if rule in own or rule not in disputed]
         if updates := {rule: wanted[rule] for rule in shared if not is_same_rule(rule[1], current[rule], wanted[rule])}:
             yield service, updates
 
 
 def _map_pinned_rules(view: StoreView, spec: ServiceSpec) -> AccessRules:
-    """Return the rules of a declared spec with their secrets' versions, or none if such a secret is unusable."""
+    """Return the spec's access rules with each `auth` secret pinned to a version, or {} if a secret is missing or invalid."""
     try:
         return map_rules(pin_file_versions(view, evolve(spec, task=evolve(spec.task, files=()))))
     except SwarmError:
@@ -168,10 +184,10 @@ def _get_secret(rules: AccessRules, rule: RuleKey) -> str:
 
 
 def restore_follower_rules(view: StoreView, service: Service, restored: StackDeclaration, since: int) -> ServiceSpec:
-    """Return the service's current spec, with the rules of `restored` if a release from number `since` on has revised it.
+    """Return the service's current spec with its access rules reset to those in `restored`, or unchanged if no release
+    numbered `since` or later has revised the service.
 
-    An automatic rollback uses this for a service that it otherwise leaves alone, because that service may have followed
-    another service's step.
+    An automatic rollback uses this to undo the rule changes that the service received from another service's step.
     """
     if not any(revision.release >= since for revision in view.revisions_of(service.id)):
         return service.spec

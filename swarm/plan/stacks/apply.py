@@ -107,7 +107,8 @@ def _revise_rule_followers(
 ) -> tuple[Transaction, tuple[str, ...]]:
     """Extend a step's transaction so that a changed `auth` or `allow` rule changes for the stack's other services too.
 
-    Also return the beginnings of the step's warnings that no longer apply, because the services' rules now agree.
+    Return the transaction, and the prefixes of the warnings about differing rules that the caller must drop because the
+    rules now agree.
     """
     objects = [change.object for change in changes if isinstance(change, Create | Update)]
     written = {it.spec.name: it for it in objects if isinstance(it, Service)}
@@ -142,7 +143,8 @@ def _is_change_of_service(change: Change, service: Service) -> bool:
 def build_step_skipping_routes(
     view: StoreView, ctx: StepContext, step: ReleaseStep
 ) -> tuple[Transaction, tuple[str, ...]]:
-    """Return the same as `build_step_transaction`, but if the step is refused, leave some hosts' routes as they are.
+    """Build a step's transaction like `build_step_transaction`. If the step is refused, retry with the current routes of
+    some hosts, and add a warning that names them.
 
     An automatic rollback must never be refused because of routes, or the service would stay on its failed version.
     Raises the original `SwarmError` if the routes are not the reason.
@@ -288,8 +290,8 @@ def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Serv
 def _mark_restored_service(view: StoreView, service: Service, before: Service | None, now: Instant) -> Service:
     if is_job(service.spec):
         return waive_run(view, service, now) if is_unscheduled_job(service.spec) else service
-    # The monitor takes a rollback without a previous revision for a failure of the step. A service that is rolling itself
-    # back is in that state, and would stay in it if the step only restores the routes that the service had to keep.
+    # The monitor treats a rollback status with `previous=None` as a failed step. A service that is rolling itself back
+    # has both, and a change to its routes alone preserves them, so `previous` is set here.
     if before is not None and service.previous is None and service.spec.routes != before.spec.routes:
         service = evolve(service, previous=before.revision)
     # Without a `rollback_config`, the `update_config` applies. The default for rollbacks is stop-first, which would

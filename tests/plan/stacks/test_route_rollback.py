@@ -205,3 +205,47 @@ def test_rollback_skips_its_routes_if_a_service_has_taken_the_proxies_port() -> 
     world.put("traefik", ports=(Port(443, 443),))
     fail_rollout(world)
     assert world.list_hosts("shop_web") == []
+
+
+# --- hosts whose services have different rules ---------------------------------------------------------------------
+NARROW, WIDE = "10.1.0.0/16", "10.0.0.0/8"
+
+
+@pytest.mark.parametrize("fails", [True, False])
+def test_operators_login_change_does_not_replace_another_services_secret(fails: bool) -> None:
+    def declare_version(version: int) -> StackDeclaration:
+        api = make_spec(
+            "shop_api", "a.test/api:80,auth=shop_staff", image=f"api:{version}", after=(Dependency("shop_web"),)
+        )
+        web = make_web(version, PROTECTED)
+        return declare(web, api, files=(secret(ONLY_ANN, "shop_logins"), secret(BOTH + b"\ncy:three", "shop_staff")))
+
+    world = RouteWorld()
+    world.ship(declare_version(1))
+    start_rollout(world, declare_version(2))
+    world.put_secret("shop_staff", BOTH)
+    if fails:
+        fail_rollout(world)
+    else:
+        assert world.finish().result is ReleaseResult.SUCCEEDED
+    assert_logins(world, ONLY_ANN)
+    assert world.store.files.get_latest(FileKind.SECRET, "shop_staff").data == BOTH
+
+
+def test_service_added_during_the_release_does_not_keep_a_widened_rule() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, f"a.test:80,allow={NARROW}")))
+    start_rollout(world, declare(make_web(2, f"a.test:80,allow={WIDE}")))
+    world.put("shop_extra", f"a.test/extra:80,allow={WIDE}")
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == (NARROW,)
+
+
+def test_departing_service_keeps_its_stricter_rule_until_its_successor_exists() -> None:
+    world = RouteWorld()
+    narrow = f"a.test/api:80,allow={NARROW}"
+    world.ship(declare(make_spec("shop_web", f"a.test:80,allow={WIDE}"), make_spec("shop_api", narrow)))
+    world.broken.add("web:2")
+    web = make_spec("shop_web", f"a.test:80,allow={WIDE},allow={OFFICE}", image="web:2")
+    release = world.ship(declare(web, make_spec("shop_api2", narrow, after=(Dependency("shop_web"),))), prune=True)
+    assert (release.result, world.get_site("a.test").allow) == (ReleaseResult.FAILED, (NARROW,))
