@@ -11,17 +11,17 @@ release does not override a rule that an operator sets while it is running.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import pairwise
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from swarm.model.cluster_files import make_auth_reference
 from swarm.model.errors import SwarmError
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, make_name_key
-from swarm.model.specs import LATEST_FILE_NUMBER, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
 from swarm.model.stacks import Release, StackDeclaration, StepVerb
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.protection import (
@@ -37,17 +37,28 @@ from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_made_by_operator
 
 
+@frozen
+class _RuleChange:
+    """An operator's change to one access rule of a service."""
+
+    rule: RuleKey
+    old_spec: ServiceSpec | None
+    """The service's spec before the change, or None if it had none."""
+    revision: Revision
+    """The revision that has the change."""
+
+
 def keep_operator_rules(view: StoreView, target: Release, declaration: StackDeclaration) -> StackDeclaration:
     """Return the declaration of an automatic rollback to `target`, with the rule changes that operators have made since."""
     if not any(spec.routes for spec in declaration.services):
         return declaration
     snapshot = {spec.name: spec for spec in load_parts(view, target.stack, target.parts).services}
-    latest_changes = {
-        (service.spec.name, rule): revision
+    changes = [
+        change
         for service in view.stacks.list_services(target.stack)
-        for rule, revision in _iter_operator_changes(view, service, target, snapshot)
-    }
-    return _apply_rule_changes(view, declaration, latest_changes)
+        for change in _iter_operator_changes(view, service, target, snapshot)
+    ]
+    return _apply_rule_changes(view, declaration, _merge_changes(changes))
 
 
 def keep_concurrent_rules(
@@ -60,8 +71,8 @@ def keep_concurrent_rules(
     """
     if not any(spec.routes for spec in declaration.services):
         return declaration
-    latest_changes = {
-        (service.spec.name, rule): revision
+    changes = [
+        _RuleChange(rule, before.spec, revision)
         for service in view.stacks.list_services(release.stack)
         for before, revision in pairwise(view.revisions_of(service.id))
         # A time in the future is due to the clock of an earlier leader, so that revision predates the release.
@@ -69,30 +80,39 @@ def keep_concurrent_rules(
         and not revision.release
         and is_made_by_operator(view, revision)
         for rule in list_changed_rules(before.spec, revision.spec)
-    }
-    kept = {key: revision for key, revision in latest_changes.items() if key[1] in map_rules(revision.spec)}
+    ]
+    kept = [change for change in _merge_changes(changes) if change.rule in map_rules(change.revision.spec)]
     return _apply_rule_changes(view, declaration, kept) if kept else declaration
 
 
+def _merge_changes(changes: Iterable[_RuleChange]) -> list[_RuleChange]:
+    """Combine the successive changes to each rule of each service into one. `changes` must list them oldest first."""
+    merged: dict[tuple[str, RuleKey], _RuleChange] = {}
+    for change in changes:
+        key = change.revision.service_id, change.rule
+        merged[key] = evolve(merged.get(key, change), revision=change.revision)
+    return list(merged.values())
+
+
 def _apply_rule_changes(
-    view: StoreView, declaration: StackDeclaration, latest_changes: Mapping[tuple[str, RuleKey], Revision]
+    view: StoreView, declaration: StackDeclaration, changes: Collection[_RuleChange]
 ) -> StackDeclaration:
-    """Return the declaration with operators' changes. `latest_changes` maps a service's name and one of its rules to
-    the last revision in which an operator changed that rule.
+    """Return the declaration with operators' changes, of which there is at most one for each rule of a service.
 
     A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
     because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
     The rule's secret gets the content that the operator chose. A rule that an operator has removed is removed only from
     that service, because the host may still rely on another service's rule.
     """
-    revisions = {revision.id: revision for revision in latest_changes.values()}
+    revisions = {change.revision.id: change.revision for change in changes}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
     declared = {spec.name: map_rules(spec) for spec in declaration.services}
     own: dict[str, AccessRules] = defaultdict(dict)
     shared: dict[str, AccessRules] = defaultdict(dict)
     contents: dict[str, bytes] = {}
-    for (name, rule), revision in sorted(latest_changes.items(), key=lambda item: item[1].version):
-        route = sources[revision.id].get(rule)
+    for change in sorted(changes, key=lambda change: change.revision.version):
+        name, rule = change.revision.spec.name, change.rule
+        route = sources[change.revision.id].get(rule)
         if route is not None and rule[1] == "auth":
             if (secret := view.files.resolve_reference(make_auth_reference(route))) is None:
                 continue
@@ -101,21 +121,29 @@ def _apply_rule_changes(
             route = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
             contents[make_name_key(secret.kind, secret.name)] = secret.data
         own[name][rule] = route
-        replaced = declared.get(name, {}).get(rule)
+        replaced = _list_replaced_rules(change, declared.get(name, {}))
         for other, rules in declared.items() if route is not None else ():
-            if rule not in rules or is_same_rule(rule[1], rules[rule], replaced):
+            if rule not in rules or any(is_same_rule(rule[1], rules[rule], it) for it in replaced):
                 shared[other][rule] = route
     files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, files=tuple(files), services=tuple(services))
 
 
+def _list_replaced_rules(change: _RuleChange, declared: AccessRules) -> list[Route]:
+    """Return the values of the rule that an operator's change replaces. `declared` has the service's declared rules."""
+    if (route := declared.get(change.rule)) is not None:
+        return [route]
+    # The host may be moving to another service, which is declared with the rule that this one had before the change.
+    # A snapshot pins the version of an `auth` secret, whereas a stack file does not.
+    old = None if change.old_spec is None else map_rules(change.old_spec).get(change.rule)
+    return [] if old is None else [old, evolve(old, auth_number=LATEST_FILE_NUMBER)]
+
+
 def _iter_operator_changes(
     view: StoreView, service: Service, target: Release, snapshot: Mapping[str, ServiceSpec]
-) -> Iterator[tuple[RuleKey, Revision]]:
-    """Yield each rule of the service that was changed outside a release after `target`, and the revision that has the
-    change, oldest first.
-    """
+) -> Iterator[_RuleChange]:
+    """Yield the changes to the service's rules that were made outside a release after `target`, oldest first."""
     before = snapshot.get(service.spec.name)
     for revision in view.revisions_of(service.id):
         if revision.version <= target.version:
@@ -123,7 +151,7 @@ def _iter_operator_changes(
         # If the preceding revision has been deleted, the author of a difference is unknown. Assume an operator.
         follows_gap = revision.number > 1 and view.revision(service.id, RevisionNumber(revision.number - 1)) is None
         if follows_gap or (not revision.release and is_made_by_operator(view, revision)):
-            yield from ((rule, revision) for rule in list_changed_rules(before, revision.spec))
+            yield from (_RuleChange(rule, before, revision) for rule in list_changed_rules(before, revision.spec))
         before = revision.spec
 
 

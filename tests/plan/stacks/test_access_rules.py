@@ -110,3 +110,21 @@ def test_release_overrides_an_operators_rule_only_if_it_began_later(key: str, is
     site = world.get_site("a.test")
     assert set(world.images("web")) == {"web:2"}
     assert ((site.logins, site.allow) == chosen) is is_during_release
+
+
+@pytest.mark.parametrize(("old", "new"), [("allow=10.0.0.0/8", "allow=10.1.0.0/16"), ("auth=all", "auth=staff")])
+def test_release_keeps_an_operators_rule_when_it_moves_the_host(old: str, new: str) -> None:
+    world = RouteWorld()
+    world.put_secret("all", b"ann:one\nbob:two")
+    world.put_secret("staff", b"ann:one")
+    world.ship(declare(make_spec("shop_old", f"a.test:80,{old}"), make_spec("shop_db", image="db:1")))
+    world.slow.add("db:2")
+    successor = make_spec("shop_new", f"a.test:80,{old}", after=(Dependency("shop_db"),))
+    world.deploy(declare(successor, make_spec("shop_db", image="db:2")), prune=True)
+    world.pass_time(1)
+    world.put("shop_old", f"a.test:80,{new}")
+    chosen = world.get_site("a.test")
+    world.slow.clear()
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    site = world.get_site("a.test")
+    assert (site.logins, site.allow) == (chosen.logins, chosen.allow)

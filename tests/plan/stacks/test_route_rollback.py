@@ -249,3 +249,12 @@ def test_departing_service_keeps_its_stricter_rule_until_its_successor_exists() 
     web = make_spec("shop_web", f"a.test:80,allow={WIDE},allow={OFFICE}", image="web:2")
     release = world.ship(declare(web, make_spec("shop_api2", narrow, after=(Dependency("shop_web"),))), prune=True)
     assert (release.result, world.get_site("a.test").allow) == (ReleaseResult.FAILED, (NARROW,))
+
+
+def test_rollback_keeps_an_operators_rule_when_it_moves_the_host_back() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, f"a.test:80,allow={WIDE}")))
+    start_rollout(world, declare(make_web(2), make_spec("shop_new", f"a.test:80,allow={WIDE}")))
+    world.put("shop_new", f"a.test:80,allow={NARROW}")
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == (NARROW,)
