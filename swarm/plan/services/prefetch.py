@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from swarm.model.changes import Advance
 from swarm.model.objects import Node, Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
@@ -9,8 +11,9 @@ from swarm.model.specs import ContainerSpec, Global, GlobalJob, ServiceSpec
 from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PREFETCH_VERSION
-from swarm.plan.scheduler.filters import find_static_failure, has_required_platform
-from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import find_capacity_failure, find_static_failure, has_required_platform
+from swarm.plan.scheduler.requirements import NodeRequirements, build_placement_demand, build_requirements
 from swarm.plan.volumes.directories import do_managers_support_version
 
 _NO_SPACE_ERROR = "no space left on device"
@@ -81,8 +84,15 @@ def _will_successor_move(view: StoreView, task: Task, spec: ServiceSpec) -> bool
         return False
     if isinstance(runtime, ContainerSpec) and any(mount.type is MountType.VOLUME for mount in runtime.mounts):
         return False  # the volume's data may be on this node only
-    requirements = build_requirements(spec, view.networks, view.images)
-    return any(find_static_failure(requirements, other) is None for other in view.nodes())
+    demand = build_placement_demand(spec, view.networks, view.images)
+    candidates = (other for other in view.nodes() if find_static_failure(demand.need, other) is None)
+    # In a release, `task` may belong to another service, and the service of `spec` may not exist yet.
+    service = view.get_service_by_name(spec.name)
+    replicas = Counter(it.node_id for it in (view.tasks_of_service(service.id) if service else ()) if it.is_live)
+    return any(
+        find_capacity_failure(demand, NodeCapacity(0, other, view.get_node_usage(other.id)), replicas[other.id]) is None
+        for other in candidates
+    )
 
 
 def _get_reported_result(task: Task, request_id: str) -> PrefetchResult | None:

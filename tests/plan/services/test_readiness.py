@@ -577,3 +577,16 @@ def test_lack_of_space_stops_no_task_whose_successor_cannot_run_elsewhere(obstac
     world.pass_time(60)
     assert old.id in [task.id for task in world.running()]
     assert world.update_state() is UpdateState.PAUSED
+
+
+@pytest.mark.parametrize("shape", ["host port", "full node", "one per node"])
+@pytest.mark.parametrize(("replicas", "state"), [(2, UpdateState.COMPLETED), (3, UpdateState.PAUSED)])
+def test_lack_of_space_stops_a_task_only_if_another_node_has_free_capacity(shape, replicas, state) -> None:
+    fields = SHAPES[shape] | {"mode": Replicated(replicas)}
+    world = start_world(**fields)
+    node = world.store.node(world.running()[0].node_id)
+    world.full.add(node.id)
+    world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    world.declare(make_web("new", **fields))
+    world.pass_time(120)
+    assert (len(world.running()), world.update_state()) == (replicas, state)
