@@ -65,30 +65,33 @@ def request_prefetch(task: Task, spec: ServiceSpec, request_id: str) -> Advance:
 def get_prefetch_result(view: StoreView, task: Task, spec: ServiceSpec, request_id: str) -> PrefetchResult | None:
     """Return the state of the task's request with this ID for the image of `spec`, or None if it has no such request.
 
-    A pull that ran out of disk space counts as successful if the task's successor will run on another node. That failure
+    A pull that ran out of disk space counts as successful if the image is not needed on that node. That failure
     says nothing about the image, so it must not stop an update or a release.
     """
     result = _get_reported_result(task, request_id)
     is_out_of_space = (
         result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower()
     )
-    if is_out_of_space and _will_successor_move(view, task, spec):
+    if is_out_of_space and _can_skip_node(view, task, spec):
         return PrefetchResult(request_id, PrefetchState.PULLED)
     return result
 
 
-def _will_successor_move(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
-    """Return True if the task's node accepts no new tasks, and another node can run its successor with this spec."""
+def _can_skip_node(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
+    """Return True if the task's node accepts no new tasks, and `spec` can be rolled out without that node."""
     node, runtime = view.node(task.node_id), spec.task.runtime
-    if node is None or node.description.executors or isinstance(spec.mode, Global | GlobalJob):
+    if node is None or node.description.executors:
+        return False
+    service = view.get_service_by_name(spec.name)
+    if service is None or service.id != task.service_id:
+        return True  # a release may send its request through a task of another service, which `spec` does not replace
+    if isinstance(spec.mode, Global | GlobalJob):
         return False
     if isinstance(runtime, ContainerSpec) and any(mount.type is MountType.VOLUME for mount in runtime.mounts):
         return False  # the volume's data may be on this node only
     demand = build_placement_demand(spec, view.networks, view.images)
     candidates = (other for other in view.nodes() if find_static_failure(demand.need, other) is None)
-    # In a release, `task` may belong to another service, and the service of `spec` may not exist yet.
-    service = view.get_service_by_name(spec.name)
-    replicas = Counter(it.node_id for it in (view.tasks_of_service(service.id) if service else ()) if it.is_live)
+    replicas = Counter(it.node_id for it in view.tasks_of_service(task.service_id) if it.is_live)
     return any(
         find_capacity_failure(demand, NodeCapacity(0, other, view.get_node_usage(other.id)), replicas[other.id]) is None
         for other in candidates
