@@ -66,7 +66,7 @@ def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Rout
     """Return the routes with the target ports on which the tasks of the rollback spec `target` listen.
 
     If `target` forwards a route's hidden port to a different target port, the route gets that port and its protocol.
-    A route whose protocol has changed may have a new hidden port, so it is matched by its host and path instead.
+    A route that has a new hidden port is matched by its host and path instead.
     """
     by_number = {route.hidden_port: route for route in target.routes if route.hidden_port}
     by_path = {(route.host, route.path): route for route in target.routes if route.port}
@@ -74,8 +74,7 @@ def _restore_backends(routes: Iterable[Route], target: ServiceSpec) -> list[Rout
     def restore(route: Route) -> Route:
         old = by_number.get(route.hidden_port)
         if old is None and route.port:
-            same_path = by_path.get((route.host, route.path))
-            old = same_path if same_path is not None and same_path.protocol is not route.protocol else None
+            old = by_path.get((route.host, route.path))
         return route if old is None or old.port == route.port else evolve(route, port=old.port, protocol=old.protocol)
 
     return list(map(restore, routes))

@@ -234,3 +234,13 @@ def test_rollback_restores_port_and_protocol_but_keeps_a_later_rule() -> None:
     world.put("web", "a.test:9000,protocol=h2c", image="app:2", update=ROLLS_BACK)
     world.converge("web", "a.test:9000,protocol=h2c,allow=10.0.0.0/8", image="app:2", update=ROLLS_BACK)
     assert world.service().spec.routes == (evolve(old, allow=("10.0.0.0/8",)),)
+
+
+def test_rollback_restores_the_port_of_a_route_that_left_a_shared_hidden_port() -> None:
+    world = RouteWorld()
+    world.converge("web", "a.test:80", "a.test/api:80", update=ROLLS_BACK)
+    world.broken.add("app:2")
+    world.put("web", "a.test:80", "a.test/api:9000", image="app:2", update=ROLLS_BACK)
+    world.converge("web", "a.test:80,allow=10.0.0.0/8", "a.test/api:9000", image="app:2", update=ROLLS_BACK)
+    assert [route.port for route in world.service().spec.routes] == [80, 80]
+    assert world.get_site("a.test").allow == ("10.0.0.0/8",)
