@@ -101,12 +101,14 @@ def _apply_rule_changes(
 
     A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
     because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
+    So does a service whose current rule the operator left unchanged, as long as the changed service stays on the host.
     The rule's secret gets the content that the operator chose. A rule that an operator has removed is removed only from
     that service, because the host may still rely on another service's rule.
     """
     revisions = {change.revision.id: change.revision for change in changes}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
     declared = {spec.name: map_rules(spec) for spec in declaration.services}
+    current = {it.spec.name: map_rules(it.spec) for it in view.stacks.list_services(declaration.name)}
     own: dict[str, AccessRules] = defaultdict(dict)
     shared: dict[str, AccessRules] = defaultdict(dict)
     contents: dict[str, bytes] = {}
@@ -122,12 +124,22 @@ def _apply_rule_changes(
             contents[make_name_key(secret.kind, secret.name)] = secret.data
         own[name][rule] = route
         replaced = _list_replaced_rules(change, declared.get(name, {}))
+        stays = rule in declared.get(name, {})
         for other, rules in declared.items() if route is not None else ():
+            if stays and rule in rules and rule in current.get(other, {}) and not _is_rotation(change):
+                continue
             if rule not in rules or any(is_same_rule(rule[1], rules[rule], it) for it in replaced):
                 shared[other][rule] = route
     files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, files=tuple(files), services=tuple(services))
+
+
+def _is_rotation(change: _RuleChange) -> bool:
+    """Return True if the change only selects another version of the rule's `auth` secret."""
+    old, new = {} if change.old_spec is None else map_rules(change.old_spec), map_rules(change.revision.spec)
+    rule = change.rule
+    return rule[1] == "auth" and rule in old and rule in new and _get_secret(old, rule) == _get_secret(new, rule)
 
 
 def _list_replaced_rules(change: _RuleChange, declared: AccessRules) -> list[Route]:

@@ -258,3 +258,14 @@ def test_rollback_keeps_an_operators_rule_when_it_moves_the_host_back() -> None:
     world.put("shop_new", f"a.test:80,allow={NARROW}")
     fail_rollout(world)
     assert world.get_site("a.test").allow == (NARROW,)
+
+
+def test_rollback_does_not_spread_a_rule_that_an_operator_widened_on_one_service() -> None:
+    world = RouteWorld()
+    api = make_spec("shop_api", f"a.test/api:80,allow={NARROW}")
+    world.ship(declare(make_web(1, f"a.test:80,allow={NARROW}"), api))
+    start_rollout(world, declare(make_web(2, f"a.test:80,allow={NARROW}"), api))
+    world.put("shop_api", f"a.test/api:80,allow={WIDE}")
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == (NARROW,)
+    assert world.service("shop_api").spec.routes[0].allow == (WIDE,)
