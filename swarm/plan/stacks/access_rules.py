@@ -58,7 +58,8 @@ def keep_operator_rules(view: StoreView, target: Release, declaration: StackDecl
         for service in view.stacks.list_services(target.stack)
         for change in _iter_operator_changes(view, service, target, snapshot)
     ]
-    return _apply_rule_changes(view, declaration, _merge_changes(changes))
+    merged = _merge_changes(changes)
+    return _apply_rule_changes(view, _keep_secret_contents(view, declaration, merged), merged)
 
 
 def keep_concurrent_rules(
@@ -67,7 +68,8 @@ def keep_concurrent_rules(
     """Return the declaration of a running release, with the rules that operators have set since it began.
 
     Otherwise a step that comes after such a change would undo it, and for example restore a revoked login. A rule that
-    an operator has removed is not exempt: if the stack file has it, the release protects the host again.
+    an operator has removed is not exempt: if the stack file has it, the release protects the host again. Nor does
+    the rotation of a secret keep a service from switching to another secret that the file names.
     """
     if not any(spec.routes for spec in declaration.services):
         return declaration
@@ -82,7 +84,10 @@ def keep_concurrent_rules(
         for rule in list_changed_rules(before.spec, revision.spec)
     ]
     kept = [change for change in _merge_changes(changes) if change.rule in map_rules(change.revision.spec)]
-    return _apply_rule_changes(view, declaration, kept) if kept else declaration
+    if not kept:
+        return declaration
+    rule_changes = [change for change in kept if not _is_rotation_of_replaced_secret(change, declaration)]
+    return _apply_rule_changes(view, _keep_secret_contents(view, declaration, kept), rule_changes)
 
 
 def _merge_changes(changes: Iterable[_RuleChange]) -> list[_RuleChange]:
@@ -94,6 +99,19 @@ def _merge_changes(changes: Iterable[_RuleChange]) -> list[_RuleChange]:
     return list(merged.values())
 
 
+def _keep_secret_contents(
+    view: StoreView, declaration: StackDeclaration, changes: Iterable[_RuleChange]
+) -> StackDeclaration:
+    """Return the declaration with the content that operators chose for the secrets of the changed `auth` rules."""
+    contents: dict[str, bytes] = {}
+    for change in sorted(changes, key=lambda change: change.revision.version):
+        route = map_rules(change.revision.spec).get(change.rule) if change.rule[1] == "auth" else None
+        if route is not None and (secret := view.files.resolve_reference(make_auth_reference(route))) is not None:
+            contents[make_name_key(secret.kind, secret.name)] = secret.data
+    files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
+    return evolve(declaration, files=tuple(files))
+
+
 def _apply_rule_changes(
     view: StoreView, declaration: StackDeclaration, changes: Collection[_RuleChange]
 ) -> StackDeclaration:
@@ -102,8 +120,8 @@ def _apply_rule_changes(
     A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
     because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
     So does a service whose current rule the operator left unchanged, as long as the changed service stays on the host.
-    The rule's secret gets the content that the operator chose. A rule that an operator has removed is removed only from
-    that service, because the host may still rely on another service's rule.
+    A rule that an operator has removed is removed only from that service, because the host may still rely on another
+    service's rule.
     """
     revisions = {change.revision.id: change.revision for change in changes}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
@@ -111,7 +129,6 @@ def _apply_rule_changes(
     current = {it.spec.name: map_rules(it.spec) for it in view.stacks.list_services(declaration.name)}
     own: dict[str, AccessRules] = defaultdict(dict)
     shared: dict[str, AccessRules] = defaultdict(dict)
-    contents: dict[str, bytes] = {}
     for change in sorted(changes, key=lambda change: change.revision.version):
         name, rule = change.revision.spec.name, change.rule
         route = sources[change.revision.id].get(rule)
@@ -121,7 +138,6 @@ def _apply_rule_changes(
             # As in any rollback, a secret that does not belong to the stack is used at its latest version.
             is_own = secret.labels.get(STACK_LABEL) == declaration.name
             route = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
-            contents[make_name_key(secret.kind, secret.name)] = secret.data
         own[name][rule] = route
         replaced = _list_replaced_rules(change, declared.get(name, {}))
         stays = rule in declared.get(name, {})
@@ -130,9 +146,8 @@ def _apply_rule_changes(
                 continue
             if rule not in rules or any(is_same_rule(rule[1], rules[rule], it) for it in replaced):
                 shared[other][rule] = route
-    files = [evolve(it, data=contents.get(make_name_key(it.kind, it.name), it.data)) for it in declaration.files]
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
-    return evolve(declaration, files=tuple(files), services=tuple(services))
+    return evolve(declaration, services=tuple(services))
 
 
 def _is_rotation(change: _RuleChange) -> bool:
@@ -140,6 +155,15 @@ def _is_rotation(change: _RuleChange) -> bool:
     old, new = {} if change.old_spec is None else map_rules(change.old_spec), map_rules(change.revision.spec)
     rule = change.rule
     return rule[1] == "auth" and rule in old and rule in new and _get_secret(old, rule) == _get_secret(new, rule)
+
+
+def _is_rotation_of_replaced_secret(change: _RuleChange, declaration: StackDeclaration) -> bool:
+    """Return True if the change rotates an `auth` secret that the declaration replaces with another one."""
+    spec, rule = change.revision.spec, change.rule
+    declared = next((map_rules(it) for it in declaration.services if it.name == spec.name), {})
+    return (
+        _is_rotation(change) and rule in declared and _get_secret(declared, rule) != _get_secret(map_rules(spec), rule)
+    )
 
 
 def _list_replaced_rules(change: _RuleChange, declared: AccessRules) -> list[Route]:

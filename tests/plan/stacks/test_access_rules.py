@@ -128,3 +128,23 @@ def test_release_keeps_an_operators_rule_when_it_moves_the_host(old: str, new: s
     assert world.finish().result is ReleaseResult.SUCCEEDED
     site = world.get_site("a.test")
     assert (site.logins, site.allow) == (chosen.logins, chosen.allow)
+
+
+def test_release_switches_to_another_secret_although_an_operator_rotates_the_old_one() -> None:
+    def declare_with_secret(version: int, name: str) -> StackDeclaration:
+        web = make_spec("shop_web", f"a.test:80,auth={name}", after=(Dependency("shop_db"),))
+        files = (secret(b"ann:one\nbob:two\ncy:three", "shop_all"), secret(b"ann:one", "shop_staff"))
+        return declare(web, make_spec("shop_db", image=f"db:{version}"), files=files)
+
+    world = RouteWorld()
+    world.ship(declare_with_secret(1, "shop_all"))
+    world.slow.add("db:2")
+    world.deploy(declare_with_secret(2, "shop_staff"))
+    world.pass_time(1)
+    world.put_secret("shop_all", b"ann:one\nbob:two")
+    world.pass_time(1)
+    assert len(world.get_site("a.test").logins) == 2
+    world.slow.clear()
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    assert world.service("shop_web").spec.routes[0].auth == "shop_staff"
+    assert len(world.get_site("a.test").logins) == 1
