@@ -106,8 +106,6 @@ class World:
         """The programs (the `version` of a spec) whose tasks fail at startup."""
         self.refused: set[str] = set()
         """The programs that every node rejects."""
-        self.full: set[NodeId] = set()
-        """The nodes that have no disk space for a new image."""
         self.slow: set[str] = set()
         """The images whose prefetch does not finish."""
         self.finishing: set[str] = set()
@@ -119,7 +117,7 @@ class World:
         self.lasting = False
         """Whether job tasks keep running until the test reports their exit."""
         self.full: set[NodeId] = set()
-        """The nodes that accept no more tasks."""
+        """The nodes that accept no more tasks and have no disk space for a new image."""
         self.scheduled = any(planner.name == "scheduler" for planner in all)
         """Whether the real scheduler places tasks, in which case `place` does nothing."""
         self.checks: list[Callable[[World, Event], None]] = []
