@@ -15,7 +15,7 @@ from typing import Any
 
 from swarm.executors.docker.config import LABEL_TASK_ID
 
-TOOLS = ("dockerd", "ip", "nsenter", "busybox")
+TOOLS = ("dockerd", "ip", "iptables", "nsenter", "busybox")
 IMAGE = "swarm-bench-busybox:latest"
 DOCKERFILE = 'FROM scratch\nCOPY busybox /bin/busybox\nCMD ["/bin/busybox", "sleep", "600"]\n'
 START_S_MAX = 180.0

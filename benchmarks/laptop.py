@@ -47,7 +47,7 @@ TIMEOUT_S = 120.0
 POLL_INTERVAL_S = 0.02
 INSIDE = "--inside"
 """The command-line argument that indicates that this process already runs in its own namespaces."""
-TOOLS = ("dockerd", "docker", "ip", "unshare", "nsenter", "busybox")
+TOOLS = ("dockerd", "docker", "ip", "iptables", "unshare", "nsenter", "busybox")
 DOCKERFILE = f"""\
 FROM scratch
 COPY busybox base /
