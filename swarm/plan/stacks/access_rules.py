@@ -139,12 +139,12 @@ def _apply_rule_changes(
             is_own = secret.labels.get(STACK_LABEL) == declaration.name
             route = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
         own[name][rule] = route
-        replaced = _list_replaced_rules(change, declared.get(name, {}))
+        replaced = _get_replaced_rule(change, declared.get(name, {}))
         stays = rule in declared.get(name, {})
         for other, rules in declared.items() if route is not None else ():
             if stays and rule in rules and rule in current.get(other, {}) and not _is_rotation(change):
                 continue
-            if rule not in rules or any(is_same_rule(rule[1], rules[rule], it) for it in replaced):
+            if rule not in rules or _is_same_setting(rule, rules[rule], replaced):
                 shared[other][rule] = route
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, services=tuple(services))
@@ -166,14 +166,22 @@ def _is_rotation_of_replaced_secret(change: _RuleChange, declaration: StackDecla
     )
 
 
-def _list_replaced_rules(change: _RuleChange, declared: AccessRules) -> list[Route]:
-    """Return the values of the rule that an operator's change replaces. `declared` has the service's declared rules."""
+def _get_replaced_rule(change: _RuleChange, declared: AccessRules) -> Route | None:
+    """Return the value of the rule that an operator's change replaces. `declared` has the service's declared rules."""
     if (route := declared.get(change.rule)) is not None:
-        return [route]
+        return route
     # The host may be moving to another service, which is declared with the rule that this one had before the change.
-    # A snapshot pins the version of an `auth` secret, whereas a stack file does not.
-    old = None if change.old_spec is None else map_rules(change.old_spec).get(change.rule)
-    return [] if old is None else [old, evolve(old, auth_number=LATEST_FILE_NUMBER)]
+    return None if change.old_spec is None else map_rules(change.old_spec).get(change.rule)
+
+
+def _is_same_setting(rule: RuleKey, one: Route | None, other: Route | None) -> bool:
+    """Return True if both routes have the same `allow` list, or any versions of the same `auth` secret.
+
+    The version is ignored because a stack file pins none, and a snapshot may pin one that a release has since replaced.
+    """
+    if rule[1] == "auth" and one is not None and other is not None:
+        return one.auth.casefold() == other.auth.casefold()
+    return is_same_rule(rule[1], one, other)
 
 
 def _iter_operator_changes(

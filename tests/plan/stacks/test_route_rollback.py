@@ -269,3 +269,12 @@ def test_rollback_does_not_spread_a_rule_that_an_operator_widened_on_one_service
     fail_rollout(world)
     assert world.get_site("a.test").allow == (NARROW,)
     assert world.service("shop_api").spec.routes[0].allow == (WIDE,)
+
+
+def test_login_stays_revoked_when_the_rollback_moves_the_host_back() -> None:
+    world = RouteWorld()
+    world.ship(declare_logins(BOTH, make_web(1, PROTECTED)))
+    start_rollout(world, declare_logins(BOTH + b"\ncy:three", make_web(2), make_spec("shop_new", PROTECTED)))
+    world.put_secret("shop_logins", ONLY_ANN)
+    fail_rollout(world)
+    assert_logins(world, ONLY_ANN)
