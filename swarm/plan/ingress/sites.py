@@ -79,6 +79,16 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
     )
 
 
+def is_at_least_as_strict(view: StoreView, key: str, route: Route, other: Route) -> bool:
+    """Return True if the `auth` or `allow` rule of `route` admits no client that the same rule of `other` denies. Both
+    routes must set the rule.
+    """
+    if key == "auth":
+        return _intersect_logins(view, [route]) == _intersect_logins(view, [route, other])
+    ranges, limits = ([ip_network(text, strict=False) for text in it.allow] for it in (route, other))
+    return all(any(it.overlaps(limit) and it.prefixlen >= limit.prefixlen for limit in limits) for it in ranges)
+
+
 def _intersect_logins(view: StoreView, routes: Sequence[Route]) -> tuple[str, ...] | None:
     """Return the digests of the logins that are in all of the routes' `auth` secrets, or None if no route has `auth`."""
     accepted = []

@@ -32,6 +32,7 @@ from swarm.plan.ingress.protection import (
     map_rules,
     replace_rules,
 )
+from swarm.plan.ingress.sites import is_at_least_as_strict
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_made_by_operator
@@ -120,6 +121,7 @@ def _apply_rule_changes(
     A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
     because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
     So does a service whose current rule the operator left unchanged, as long as the changed service stays on the host.
+    A looser rule replaces no other service's rule if the operator left the old one in force on another service.
     A rule that an operator has removed is removed only from that service, because the host may still rely on another
     service's rule.
     """
@@ -141,13 +143,33 @@ def _apply_rule_changes(
         own[name][rule] = route
         replaced = _get_replaced_rule(change, declared.get(name, {}))
         stays = rule in declared.get(name, {})
+        is_overruled = _is_overruled(view, change, replaced, current)
         for other, rules in declared.items() if route is not None else ():
+            if is_overruled and rule in rules:
+                continue
             if stays and rule in rules and rule in current.get(other, {}) and not _is_rotation(change):
                 continue
             if rule not in rules or _is_same_setting(rule, rules[rule], replaced):
                 shared[other][rule] = route
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, services=tuple(services))
+
+
+def _is_overruled(
+    view: StoreView, change: _RuleChange, replaced: Route | None, current: Mapping[str, AccessRules]
+) -> bool:
+    """Return True if the change admits clients that the host still denies, because another service has the `replaced`
+    rule. `current` has the stored rules of each service of the stack.
+    """
+    spec, rule = change.revision.spec, change.rule
+    route = map_rules(spec).get(rule)
+    if route is None or _is_rotation(change):
+        return False
+    others = (rules.get(rule) for name, rules in current.items() if name != spec.name)
+    return any(
+        it is not None and _is_same_setting(rule, it, replaced) and not is_at_least_as_strict(view, rule[1], route, it)
+        for it in others
+    )
 
 
 def _is_rotation(change: _RuleChange) -> bool:

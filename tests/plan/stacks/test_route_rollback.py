@@ -278,3 +278,33 @@ def test_login_stays_revoked_when_the_rollback_moves_the_host_back() -> None:
     world.put_secret("shop_logins", ONLY_ANN)
     fail_rollout(world)
     assert_logins(world, ONLY_ANN)
+
+
+@pytest.mark.parametrize(
+    ("strict", "loose"), [(f"allow={NARROW}", f"allow={WIDE}"), ("auth=staff", "auth=all")], ids=["allow", "auth"]
+)
+@pytest.mark.parametrize("is_loosened", [True, False])
+@pytest.mark.parametrize("fails", [True, False])
+def test_departing_service_passes_on_only_a_stricter_rule(
+    strict: str, loose: str, is_loosened: bool, fails: bool
+) -> None:
+    old, new = (strict, loose) if is_loosened else (loose, strict)
+    world, api = RouteWorld(), make_spec("shop_api", f"a.test/api:80,{old}")
+    world.put_secret("all", BOTH)
+    world.put_secret("staff", ONLY_ANN)
+    # Either the release adds `api` and its rollback removes it, or the release replaces `web` and removes `api`.
+    world.ship(declare(make_web(1, f"a.test:80,{old}"), *([] if fails else [api])))
+    successor = make_spec("shop_new", f"a.test:80,{old}", after=(Dependency("shop_db"),))
+    services = (make_web(2, f"a.test:80,{old}"), api) if fails else (make_spec("shop_db", image="db:1"), successor)
+    world.slow.add("db:1")
+    assert world.deploy(declare(*services), prune=True).problems == ()
+    world.pass_time(1)
+    world.put("shop_api", f"a.test/api:80,{new}")
+    chosen = world.get_site("a.test")
+    world.slow.clear()
+    if fails:
+        fail_rollout(world)
+    else:
+        assert world.finish().result is ReleaseResult.SUCCEEDED
+    site = world.get_site("a.test")
+    assert (site.logins, site.allow) == (chosen.logins, chosen.allow)
