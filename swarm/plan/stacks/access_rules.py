@@ -119,7 +119,7 @@ def _apply_rule_changes(
     """Return the declaration with operators' changes, of which there is at most one for each rule of a service.
 
     A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
-    because the release may move the host to them. A service with a different rule keeps it, since it may be stricter.
+    because the release may move the host to them. A service with a different rule keeps it if it may be stricter.
     So does a service whose current rule the operator left unchanged, as long as the changed service stays on the host.
     A looser rule replaces no other service's rule if the operator left the old one in force on another service.
     A rule that an operator has removed is removed only from that service, because the host may still rely on another
@@ -149,7 +149,9 @@ def _apply_rule_changes(
                 continue
             if stays and rule in rules and rule in current.get(other, {}) and not _is_rotation(change):
                 continue
-            if rule not in rules or _is_same_setting(rule, rules[rule], replaced):
+            # A narrower `allow` list can replace any list without admitting anyone new, so it outlasts its service.
+            is_narrower = not stays and _is_narrower_allow_list(view, rule, route, rules.get(rule))
+            if rule not in rules or is_narrower or _is_same_setting(rule, rules[rule], replaced):
                 shared[other][rule] = route
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, services=tuple(services))
@@ -170,6 +172,13 @@ def _is_overruled(
         it is not None and _is_same_setting(rule, it, replaced) and not is_at_least_as_strict(view, rule[1], route, it)
         for it in others
     )
+
+
+def _is_narrower_allow_list(view: StoreView, rule: RuleKey, route: Route | None, other: Route | None) -> bool:
+    """Return True if the rule is an `allow` list that both routes set, and that of `other` covers that of `route`."""
+    if rule[1] != "allow" or route is None or other is None:
+        return False
+    return is_at_least_as_strict(view, "allow", route, other)
 
 
 def _is_rotation(change: _RuleChange) -> bool:

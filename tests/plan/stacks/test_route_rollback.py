@@ -308,3 +308,12 @@ def test_departing_service_passes_on_only_a_stricter_rule(
         assert world.finish().result is ReleaseResult.SUCCEEDED
     site = world.get_site("a.test")
     assert (site.logins, site.allow) == (chosen.logins, chosen.allow)
+
+
+def test_rollback_keeps_a_narrower_allow_list_although_the_release_moved_the_host_and_changed_the_list() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_web(1, f"a.test:80,allow={WIDE}")))
+    start_rollout(world, declare(make_web(2), make_spec("shop_new", "a.test:80,allow=10.0.0.0/9")))
+    world.put("shop_new", f"a.test:80,allow={NARROW}")
+    fail_rollout(world)
+    assert world.get_site("a.test").allow == (NARROW,)
