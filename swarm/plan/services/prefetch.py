@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from swarm.model.changes import Advance
+from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, ServiceSpec
@@ -69,15 +70,16 @@ def get_prefetch_result(view: StoreView, task: Task, spec: ServiceSpec, request_
     says nothing about the image, so it must not stop an update or a release.
     """
     result = _get_reported_result(task, request_id)
-    is_out_of_space = (
-        result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower()
-    )
-    if is_out_of_space and _can_skip_node(view, task, spec):
+    if _is_out_of_space(result) and _can_skip_node(view, task, spec, request_id):
         return PrefetchResult(request_id, PrefetchState.PULLED)
     return result
 
 
-def _can_skip_node(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
+def _is_out_of_space(result: PrefetchResult | None) -> bool:
+    return result is not None and result.state is PrefetchState.FAILED and _NO_SPACE_ERROR in result.error.lower()
+
+
+def _can_skip_node(view: StoreView, task: Task, spec: ServiceSpec, request_id: str) -> bool:
     """Return True if the task's node accepts no new tasks, and `spec` can be rolled out without that node."""
     node, runtime = view.node(task.node_id), spec.task.runtime
     if node is None or node.description.executors:
@@ -89,13 +91,26 @@ def _can_skip_node(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
         return False
     if isinstance(runtime, ContainerSpec) and any(mount.type is MountType.VOLUME for mount in runtime.mounts):
         return False  # the volume's data may be on this node only
+    # An update may replace several tasks at once, and their successors must not count on the same free capacity.
+    live = [it for it in view.tasks_of_service(service.id) if it.is_live]
+    moving = sum(it.id != task.id and _is_out_of_space(_get_reported_result(it, request_id)) for it in live)
+    return _has_capacity_for(view, spec, moving + 1, Counter(it.node_id for it in live))
+
+
+def _has_capacity_for(view: StoreView, spec: ServiceSpec, count: int, replicas: Counter[NodeId]) -> bool:
+    """Return True if `count` more tasks of `spec` fit in the cluster. `replicas` counts the service's tasks by node."""
     demand = build_placement_demand(spec, view.networks, view.images)
-    candidates = (other for other in view.nodes() if find_static_failure(demand.need, other) is None)
-    replicas = Counter(it.node_id for it in view.tasks_of_service(task.service_id) if it.is_live)
-    return any(
-        find_capacity_failure(demand, NodeCapacity(0, other, view.get_node_usage(other.id)), replicas[other.id]) is None
-        for other in candidates
-    )
+    for node in view.nodes():
+        if find_static_failure(demand.need, node) is not None:
+            continue
+        capacity, placed = NodeCapacity(0, node, view.get_node_usage(node.id)), 0
+        while find_capacity_failure(demand, capacity, replicas[node.id] + placed) is None:
+            capacity.claim(demand.need, demand.ports)
+            placed += 1
+            if placed == count:
+                return True
+        count -= placed
+    return False
 
 
 def _get_reported_result(task: Task, request_id: str) -> PrefetchResult | None:

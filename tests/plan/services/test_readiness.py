@@ -590,3 +590,17 @@ def test_lack_of_space_stops_a_task_only_if_another_node_has_free_capacity(shape
     world.declare(make_web("new", **fields))
     world.pass_time(120)
     assert (len(world.running()), world.update_state()) == (replicas, state)
+
+
+@pytest.mark.parametrize("shape", ["plain", "host port", "full node", "one per node"])
+def test_tasks_on_two_full_nodes_do_not_count_on_the_same_free_capacity(shape: str) -> None:
+    fields = SHAPES[shape] | {"update": UpdateConfig(parallelism=2)}
+    world = start_world(**fields)
+    for task in world.running():
+        node = world.store.node(task.node_id)
+        world.full.add(node.id)
+        world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    world.declare(make_web("new", **fields))
+    world.pass_time(120)
+    state = UpdateState.COMPLETED if shape == "plain" else UpdateState.PAUSED
+    assert (len(world.running()), world.update_state()) == (2, state)
