@@ -12,8 +12,11 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from itertools import groupby
 
+from attrs import evolve
+
 from swarm.model.cluster_files import make_auth_reference
-from swarm.model.specs import Route
+from swarm.model.specs import LATEST_FILE_NUMBER, Route
+from swarm.model.states import FileKind
 from swarm.model.store.route_table import RouteUse
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.logins import hash_logins
@@ -81,12 +84,18 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
 
 def is_at_least_as_strict(view: StoreView, key: str, route: Route, other: Route) -> bool:
     """Return True if the `auth` or `allow` rule of `route` admits no client that the same rule of `other` denies. Both
-    routes must set the rule.
+    routes must set the rule. An `auth` secret whose version is not pinned is compared at its latest version.
     """
     if key == "auth":
+        route, other = _pin_auth_version(view, route), _pin_auth_version(view, other)
         return _intersect_logins(view, [route]) == _intersect_logins(view, [route, other])
     ranges, limits = ([ip_network(text, strict=False) for text in it.allow] for it in (route, other))
     return all(any(it.overlaps(limit) and it.prefixlen >= limit.prefixlen for limit in limits) for it in ranges)
+
+
+def _pin_auth_version(view: StoreView, route: Route) -> Route:
+    latest = view.files.get_latest(FileKind.SECRET, route.auth) if route.auth_number == LATEST_FILE_NUMBER else None
+    return route if latest is None else evolve(route, auth_number=latest.number)
 
 
 def _intersect_logins(view: StoreView, routes: Sequence[Route]) -> tuple[str, ...] | None:

@@ -6,7 +6,7 @@ See `plan/ingress/protection.py` for the reason.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant, ServiceId
@@ -26,7 +26,12 @@ from swarm.plan.services.revise import revise_service
 
 
 def pass_on_access_rules(
-    view: StoreView, transaction: Transaction, author: str, now: Instant, declared: Iterable[ServiceSpec] = ()
+    view: StoreView,
+    transaction: Transaction,
+    author: str,
+    now: Instant,
+    declared: Iterable[ServiceSpec] = (),
+    find_required: Callable[[Service, Sequence[Route]], Iterable[LostRule]] = lambda service, routes: (),
 ) -> tuple[Transaction, list[str]]:
     """Extend the transaction so that a host keeps its `auth` and `allow` rules when the service that set them stops
     routing it.
@@ -36,17 +41,24 @@ def pass_on_access_rules(
 
     Call this after `authorize_changes`. The author needs no permission to change the inheriting services, because their
     clients notice no change. `declared` holds the specs of a stack release. A service whose declared spec routes the
-    host without a rule does not inherit that rule.
+    host without a rule does not inherit that rule. `find_required` takes a stored service and its new routes, and
+    returns the rules that must be inherited regardless of that.
     """
     route_changes = [*_iter_route_changes(view, transaction)]
     abandoned = [rule for change in route_changes for rule in find_lost_rules(view, *change) if rule.is_abandoned]
     holders = {id for change in route_changes for id in find_remaining_holders(view, *change)}
-    if not abandoned and not holders:
+    required = {(rule.source.host, rule.key): rule for change in route_changes for rule in find_required(*change)}
+    if not abandoned and not holders and not required:
         return transaction, []
     exempt = _list_declared_without_rules(declared)
     inherited: dict[ServiceId, list[LostRule]] = {}
     ended = []
+    for rule in required.values():
+        for id in rule.dependents:
+            inherited.setdefault(id, []).append(rule)
     for rule in abandoned:
+        if (rule.source.host, rule.key) in required:
+            continue
         services = filter(None, map(view.service, rule.dependents))
         heirs = [service for service in services if (service.spec.name, rule.source.host, rule.key) not in exempt]
         for service in heirs:

@@ -11,7 +11,7 @@ release does not override a rule that an operator sets while it is running.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from attrs import evolve, frozen
@@ -22,10 +22,11 @@ from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, make_name_key
 from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
-from swarm.model.stacks import Release, StackDeclaration, StepVerb
+from swarm.model.stacks import Release, ReleasePhase, StackDeclaration, StepVerb
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.protection import (
     AccessRules,
+    LostRule,
     RuleKey,
     is_same_rule,
     list_changed_rules,
@@ -53,7 +54,7 @@ def keep_operator_rules(view: StoreView, target: Release, declaration: StackDecl
     """Return the declaration of an automatic rollback to `target`, with the rule changes that operators have made since."""
     if not any(spec.routes for spec in declaration.services):
         return declaration
-    snapshot = {spec.name: spec for spec in load_parts(view, target.stack, target.parts).services}
+    snapshot = _load_snapshot(view, target)
     changes = [
         change
         for service in view.stacks.list_services(target.stack)
@@ -74,21 +75,46 @@ def keep_concurrent_rules(
     """
     if not any(spec.routes for spec in declaration.services):
         return declaration
-    changes = [
-        _RuleChange(rule, before.spec, revision)
-        for service in view.stacks.list_services(release.stack)
-        for before, revision in pairwise(view.revisions_of(service.id))
-        # A time in the future is due to the clock of an earlier leader, so that revision predates the release.
-        if release.created_at < revision.created_at <= now
-        and not revision.release
-        and is_made_by_operator(view, revision)
-        for rule in list_changed_rules(before.spec, revision.spec)
-    ]
+    services = view.stacks.list_services(release.stack)
+    changes = [change for service in services for change in _iter_concurrent_changes(view, service, release, now)]
     kept = [change for change in _merge_changes(changes) if change.rule in map_rules(change.revision.spec)]
     if not kept:
         return declaration
     rule_changes = [change for change in kept if not _is_rotation_of_replaced_secret(change, declaration)]
     return _apply_rule_changes(view, _keep_secret_contents(view, declaration, kept), rule_changes)
+
+
+def find_lost_operator_rules(
+    view: StoreView, release: Release, service: Service, routes: Sequence[Route], now: Instant
+) -> list[LostRule]:
+    """Return the rules that an operator has set on `service`, and that the stack's other services must inherit if a step
+    replaces its routes with `routes`. For a service that is being removed, pass no routes.
+
+    A rule is inherited if the service leaves the host and no remaining service has one that is at least as strict.
+    """
+    hosts = {route.host for route in routes}
+    leaving = {rule: route for rule, route in map_rules(service.spec).items() if rule[0] not in hosts}
+    if not leaving:
+        return []
+    if release.phase is ReleasePhase.ROLLBACK and (target := view.stacks.get_release(release.stack, release.restores)):
+        changes = _iter_operator_changes(view, service, target, _load_snapshot(view, target))
+    else:
+        changes = _iter_concurrent_changes(view, service, release, now)
+    members = {it.id for it in view.stacks.list_services(release.stack)} - {service.id}
+    lost = []
+    for change in _merge_changes(changes):
+        host, key = change.rule
+        # A rotation has already reached every service that uses the secret.
+        if (route := leaving.get(change.rule)) is None or _is_rotation(change):
+            continue
+        uses = [use for use in view.routes.list_uses(host) if use.service_id in members]
+        if uses and not _is_enforced(view, key, route, [use.route for use in uses]):
+            lost.append(LostRule(key, route, tuple(dict.fromkeys(use.service_id for use in uses)), is_abandoned=True))
+    return lost
+
+
+def _load_snapshot(view: StoreView, release: Release) -> dict[str, ServiceSpec]:
+    return {spec.name: spec for spec in load_parts(view, release.stack, release.parts).services}
 
 
 def _merge_changes(changes: Iterable[_RuleChange]) -> list[_RuleChange]:
@@ -118,10 +144,12 @@ def _apply_rule_changes(
 ) -> StackDeclaration:
     """Return the declaration with operators' changes, of which there is at most one for each rule of a service.
 
-    A rule that an operator has set also applies to the services that the declaration gives the same rule, or none,
-    because the release may move the host to them. A service with a different rule keeps it if it may be stricter.
-    So does a service whose current rule the operator left unchanged, as long as the changed service stays on the host.
-    A looser rule replaces no other service's rule if the operator left the old one in force on another service.
+    If the changed service leaves the host, and no declared rule is at least as strict, its rule applies to all services.
+
+    Otherwise it applies to the services that the declaration gives the same rule, or none, because the release may move
+    the host to them. It does not apply to a service whose current rule the operator left unchanged, as long as the
+    changed service stays on the host. Nor does it replace a stricter rule that the operator left on another service.
+
     A rule that an operator has removed is removed only from that service, because the host may still rely on another
     service's rule.
     """
@@ -141,17 +169,22 @@ def _apply_rule_changes(
             is_own = secret.labels.get(STACK_LABEL) == declaration.name
             route = route if is_own else evolve(route, auth_number=LATEST_FILE_NUMBER)
         own[name][rule] = route
+        if route is None:
+            continue
         replaced = _get_replaced_rule(change, declared.get(name, {}))
         stays = rule in declared.get(name, {})
+        is_leaving = not stays and not _is_rotation(change)
+        if is_leaving and not _is_enforced(view, rule[1], route, (it.get(rule) for it in declared.values())):
+            for other in declared:
+                shared[other][rule] = route
+            continue
         is_overruled = _is_overruled(view, change, replaced, current)
-        for other, rules in declared.items() if route is not None else ():
+        for other, rules in declared.items():
             if is_overruled and rule in rules:
                 continue
             if stays and rule in rules and rule in current.get(other, {}) and not _is_rotation(change):
                 continue
-            # A narrower `allow` list can replace any list without admitting anyone new, so it outlasts its service.
-            is_narrower = not stays and _is_narrower_allow_list(view, rule, route, rules.get(rule))
-            if rule not in rules or is_narrower or _is_same_setting(rule, rules[rule], replaced):
+            if rule not in rules or _is_same_setting(rule, rules[rule], replaced):
                 shared[other][rule] = route
     services = [replace_rules(spec, shared[spec.name] | own[spec.name]) for spec in declaration.services]
     return evolve(declaration, services=tuple(services))
@@ -174,11 +207,9 @@ def _is_overruled(
     )
 
 
-def _is_narrower_allow_list(view: StoreView, rule: RuleKey, route: Route | None, other: Route | None) -> bool:
-    """Return True if the rule is an `allow` list that both routes set, and that of `other` covers that of `route`."""
-    if rule[1] != "allow" or route is None or other is None:
-        return False
-    return is_at_least_as_strict(view, "allow", route, other)
+def _is_enforced(view: StoreView, key: str, route: Route, others: Iterable[Route | None]) -> bool:
+    """Return True if one of the other routes has an `auth` or `allow` rule at least as strict as that of `route`."""
+    return any(it is not None and getattr(it, key) and is_at_least_as_strict(view, key, it, route) for it in others)
 
 
 def _is_rotation(change: _RuleChange) -> bool:
@@ -213,6 +244,18 @@ def _is_same_setting(rule: RuleKey, one: Route | None, other: Route | None) -> b
     if rule[1] == "auth" and one is not None and other is not None:
         return one.auth.casefold() == other.auth.casefold()
     return is_same_rule(rule[1], one, other)
+
+
+def _iter_concurrent_changes(
+    view: StoreView, service: Service, release: Release, now: Instant
+) -> Iterator[_RuleChange]:
+    """Yield the changes that operators have made to the service's rules since the release began, oldest first."""
+    for before, revision in pairwise(view.revisions_of(service.id)):
+        # A time in the future is due to the clock of an earlier leader, so that revision predates the release.
+        is_concurrent = release.created_at < revision.created_at <= now
+        if is_concurrent and not revision.release and is_made_by_operator(view, revision):
+            for rule in list_changed_rules(before.spec, revision.spec):
+                yield _RuleChange(rule, before.spec, revision)
 
 
 def _iter_operator_changes(

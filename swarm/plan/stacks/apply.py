@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 
 from attrs import evolve, field, frozen
 
@@ -38,7 +39,7 @@ from swarm.plan.requests.transactions import check_manager_versions, set_change_
 from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
 from swarm.plan.services.revise import revise_service
-from swarm.plan.stacks.access_rules import iter_rule_followers
+from swarm.plan.stacks.access_rules import find_lost_operator_rules, iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
 from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
@@ -95,7 +96,9 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     has_routes = any(spec.routes for spec in ctx.declaration.services if spec.name == step.name)
     departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
     changes = authorize_changes(view, changes, ctx.author, departing)
-    changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, _iter_intended_specs(view, ctx))
+    find_required = partial(find_lost_operator_rules, view, ctx.release, now=ctx.now)
+    intended = _iter_intended_specs(view, ctx)
+    changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, intended, find_required)
     changes, outdated = _revise_rule_followers(view, ctx, step, changes)
     warnings = tuple([warning for warning in warnings if not warning.startswith(outdated)])
     check_manager_versions(view, changes)
