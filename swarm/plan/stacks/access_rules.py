@@ -156,6 +156,11 @@ def _apply_rule_changes(
     revisions = {change.revision.id: change.revision for change in changes}
     sources = {id: map_rules(revision.spec) for id, revision in revisions.items()}
     declared = {spec.name: map_rules(spec) for spec in declaration.services}
+    # A running release declares only the services that it changes, so a missing one is not necessarily being removed.
+    release = view.stacks.get_running_release(declaration.name)
+    steps = () if release is None else release.steps
+    removed = {step.name for step in steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
+    hosts = {spec.name: {route.host for route in spec.routes} for spec in declaration.services}
     current = {it.spec.name: map_rules(it.spec) for it in view.stacks.list_services(declaration.name)}
     own: dict[str, AccessRules] = defaultdict(dict)
     shared: dict[str, AccessRules] = defaultdict(dict)
@@ -173,8 +178,9 @@ def _apply_rule_changes(
             continue
         replaced = _get_replaced_rule(change, declared.get(name, {}))
         stays = rule in declared.get(name, {})
-        is_leaving = not stays and not _is_rotation(change)
-        if is_leaving and not _is_enforced(view, rule[1], route, (it.get(rule) for it in declared.values())):
+        is_leaving = rule[0] not in hosts[name] if name in hosts else name in removed
+        declared_routes = (it.get(rule) for it in declared.values())
+        if is_leaving and not _is_rotation(change) and not _is_enforced(view, rule[1], route, declared_routes):
             for other in declared:
                 shared[other][rule] = route
             continue

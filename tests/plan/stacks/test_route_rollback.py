@@ -317,3 +317,24 @@ def test_rollback_keeps_a_narrower_allow_list_although_the_release_moved_the_hos
     world.put("shop_new", f"a.test:80,allow={NARROW}")
     fail_rollout(world)
     assert world.get_site("a.test").allow == (NARROW,)
+
+
+@pytest.mark.parametrize("fails", [True, False])
+def test_rule_of_a_service_without_a_step_does_not_replace_another_services_rule(fails: bool) -> None:
+    def declare_version(version: int) -> StackDeclaration:
+        web = make_web(version, f"a.test:80,allow={WIDE}", after=(Dependency("shop_db"),))
+        api = make_spec("shop_api", f"a.test/api:80,allow={WIDE},allow={OFFICE}")
+        return declare(make_spec("shop_db", image=f"db:{version}"), web, api)
+
+    world = RouteWorld()
+    world.ship(declare_version(1))
+    world.slow.add("db:2")
+    assert world.deploy(declare_version(2)).problems == ()
+    world.pass_time(1)
+    world.put("shop_api", f"a.test/api:80,allow={NARROW},allow={OFFICE}")
+    world.slow.clear()
+    if fails:
+        fail_rollout(world)
+    else:
+        assert world.finish().result is ReleaseResult.SUCCEEDED
+    assert world.get_site("a.test").allow == (NARROW,)
