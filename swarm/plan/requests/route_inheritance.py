@@ -42,7 +42,7 @@ def pass_on_access_rules(
     Call this after `authorize_changes`. The author needs no permission to change the inheriting services, because their
     clients notice no change. `declared` holds the specs of a stack release. A service whose declared spec routes the
     host without a rule does not inherit that rule. `find_required` takes a stored service and its new routes, and
-    returns the rules that must be inherited regardless of that.
+    returns the rules that must be inherited regardless of that, because an operator has set them.
     """
     route_changes = [*_iter_route_changes(view, transaction)]
     abandoned = [rule for change in route_changes for rule in find_lost_rules(view, *change) if rule.is_abandoned]

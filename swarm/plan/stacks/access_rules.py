@@ -90,7 +90,7 @@ def find_lost_operator_rules(
     """Return the rules that an operator has set on `service`, and that the stack's other services must inherit if a step
     replaces its routes with `routes`. For a service that is being removed, pass no routes.
 
-    A rule is inherited if the service leaves the host and no remaining service has one that is at least as strict.
+    A rule is inherited if it revokes a client, its service leaves the host, and no other rule is at least as strict.
     """
     hosts = {route.host for route in routes}
     leaving = {rule: route for rule, route in map_rules(service.spec).items() if rule[0] not in hosts}
@@ -104,8 +104,7 @@ def find_lost_operator_rules(
     lost = []
     for change in _merge_changes(changes):
         host, key = change.rule
-        # A rotation has already reached every service that uses the secret.
-        if (route := leaving.get(change.rule)) is None or _is_rotation(change):
+        if (route := leaving.get(change.rule)) is None or not _is_revocation(view, change):
             continue
         uses = [use for use in view.routes.list_uses(host) if use.service_id in members]
         if uses and not _is_enforced(view, key, route, [use.route for use in uses]):
@@ -144,7 +143,7 @@ def _apply_rule_changes(
 ) -> StackDeclaration:
     """Return the declaration with operators' changes, of which there is at most one for each rule of a service.
 
-    If the changed service leaves the host, and no declared rule is at least as strict, its rule applies to all services.
+    A revocation applies to all services if its service leaves the host, and no declared rule is at least as strict.
 
     Otherwise it applies to the services that the declaration gives the same rule, or none, because the release may move
     the host to them. It does not apply to a service whose current rule the operator left unchanged, as long as the
@@ -180,7 +179,7 @@ def _apply_rule_changes(
         stays = rule in declared.get(name, {})
         is_leaving = rule[0] not in hosts[name] if name in hosts else name in removed
         declared_routes = (it.get(rule) for it in declared.values())
-        if is_leaving and not _is_rotation(change) and not _is_enforced(view, rule[1], route, declared_routes):
+        if is_leaving and _is_revocation(view, change) and not _is_enforced(view, rule[1], route, declared_routes):
             for other in declared:
                 shared[other][rule] = route
             continue
@@ -216,6 +215,16 @@ def _is_overruled(
 def _is_enforced(view: StoreView, key: str, route: Route, others: Iterable[Route | None]) -> bool:
     """Return True if one of the other routes has an `auth` or `allow` rule at least as strict as that of `route`."""
     return any(it is not None and getattr(it, key) and is_at_least_as_strict(view, key, it, route) for it in others)
+
+
+def _is_revocation(view: StoreView, change: _RuleChange) -> bool:
+    """Return True if the change denies a client that the service's rule admitted before.
+
+    A rotation does not count, because it has already reached every service that uses the secret.
+    """
+    old = None if change.old_spec is None else map_rules(change.old_spec).get(change.rule)
+    new = map_rules(change.revision.spec).get(change.rule)
+    return new is not None and not _is_rotation(change) and not _is_enforced(view, change.rule[1], new, [old])
 
 
 def _is_rotation(change: _RuleChange) -> bool:

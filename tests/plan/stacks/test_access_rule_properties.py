@@ -80,3 +80,15 @@ def test_release_never_admits_a_client_that_an_operator_has_revoked(key, old, ne
     declared = set.intersection(*map(set, (old if fails else new).values()))
     assert not revoked & admitted
     assert "a" in admitted and admitted <= declared | set(chosen)
+
+
+def test_rule_that_revokes_nobody_does_not_replace_the_rule_in_the_file():
+    world = RouteWorld()
+    world.ship(declare_version("allow", 1, {"x": "a"}))
+    world.slow.add("db:2")
+    assert world.deploy(declare_version("allow", 2, {"z": "ac"}), prune=True).problems == ()
+    world.pass_time(1)
+    world.put("shop_x", format_route("allow", "x", "ab"), after=AFTER_DB)
+    world.slow.clear()
+    assert world.finish().result is ReleaseResult.SUCCEEDED
+    assert list_admitted_clients(world, "allow") == {"a", "c"}
