@@ -83,8 +83,10 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
 
 
 def is_at_least_as_strict(view: StoreView, key: str, route: Route, other: Route) -> bool:
-    """Return True if the `auth` or `allow` rule of `route` admits no client that the same rule of `other` denies. Both
-    routes must set the rule. An `auth` secret whose version is not pinned is compared at its latest version.
+    """Return True if every client that `route` admits is also admitted by `other`.
+
+    `key` selects the rule to compare, `auth` or `allow`, and both routes must set it. An `auth` secret whose version is
+    not pinned is compared at its latest version.
     """
     if key == "auth":
         route, other = _pin_auth_version(view, route), _pin_auth_version(view, other)

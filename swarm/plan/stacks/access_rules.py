@@ -87,10 +87,10 @@ def keep_concurrent_rules(
 def find_lost_operator_rules(
     view: StoreView, release: Release, service: Service, routes: Sequence[Route], now: Instant
 ) -> list[LostRule]:
-    """Return the rules that an operator has set on `service`, and that the stack's other services must inherit if a step
-    replaces its routes with `routes`. For a service that is being removed, pass no routes.
+    """Return an operator's revocations that would be lost if a release step gave `service` these routes.
 
-    A rule is inherited if it revokes a client, its service leaves the host, and no other rule is at least as strict.
+    A revocation is lost if the service stops routing the host, and no other service of the stack has a rule that is at
+    least as strict. For a service that is being removed, pass no routes.
     """
     hosts = {route.host for route in routes}
     leaving = {rule: route for rule, route in map_rules(service.spec).items() if rule[0] not in hosts}
@@ -198,8 +198,9 @@ def _apply_rule_changes(
 def _is_overruled(
     view: StoreView, change: _RuleChange, replaced: Route | None, current: Mapping[str, AccessRules]
 ) -> bool:
-    """Return True if the change admits clients that the host still denies, because another service has the `replaced`
-    rule. `current` has the stored rules of each service of the stack.
+    """Return True if the operator loosened one service's rule, but another service still enforces the old rule.
+
+    `replaced` is the route with the old rule. `current` maps each service of the stack to its stored rules.
     """
     spec, rule = change.revision.spec, change.rule
     route = map_rules(spec).get(rule)
@@ -220,7 +221,7 @@ def _is_enforced(view: StoreView, key: str, route: Route, others: Iterable[Route
 def _is_revocation(view: StoreView, change: _RuleChange) -> bool:
     """Return True if the change denies a client that the service's rule admitted before.
 
-    A rotation does not count, because it has already reached every service that uses the secret.
+    A new version of the same secret does not count, because it already applies to every service that uses the secret.
     """
     old = None if change.old_spec is None else map_rules(change.old_spec).get(change.rule)
     new = map_rules(change.revision.spec).get(change.rule)
@@ -244,7 +245,10 @@ def _is_rotation_of_replaced_secret(change: _RuleChange, declaration: StackDecla
 
 
 def _get_replaced_rule(change: _RuleChange, declared: AccessRules) -> Route | None:
-    """Return the value of the rule that an operator's change replaces. `declared` has the service's declared rules."""
+    """Return the route with the rule that the operator's change overrides, or None if there is no such rule.
+
+    This is the route in `declared`, the release's rules for the service, or else the one from before the change.
+    """
     if (route := declared.get(change.rule)) is not None:
         return route
     # The host may be moving to another service, which is declared with the rule that this one had before the change.
@@ -252,9 +256,9 @@ def _get_replaced_rule(change: _RuleChange, declared: AccessRules) -> Route | No
 
 
 def _is_same_setting(rule: RuleKey, one: Route | None, other: Route | None) -> bool:
-    """Return True if both routes have the same `allow` list, or any versions of the same `auth` secret.
+    """Return True if both routes have the same `allow` list, or name the same `auth` secret.
 
-    The version is ignored because a stack file pins none, and a snapshot may pin one that a release has since replaced.
+    The secret's version is ignored because a stack file pins none, and a snapshot may pin an outdated one.
     """
     if rule[1] == "auth" and one is not None and other is not None:
         return one.auth.casefold() == other.auth.casefold()
