@@ -153,8 +153,11 @@ class EarlyStopChecker:
         if isinstance(before, Task):
             self._stopped = before if before.is_up and not after.is_live else None
             return ""
-        is_step = after.origin is TaskOrigin.UPDATE and stopped is not None and stopped.service_id == after.service_id
-        return find_early_stop(store, stopped, after) if is_step and stopped and stopped.slot == after.slot else ""
+        if stopped is None or after.origin is not TaskOrigin.UPDATE or stopped.service_id != after.service_id:
+            return ""
+        # All tasks of a global service have slot 0, so the node tells them apart.
+        is_successor = stopped.slot == after.slot and (after.slot != 0 or stopped.node_id == after.node_id)
+        return find_early_stop(store, stopped, after) if is_successor else ""
 
 
 add_released_names(__name__)
