@@ -38,6 +38,7 @@ from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole,
 from swarm.model.versions import ACCESS_TOKENS_VERSION
 from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
 from swarm.plan.access.tokens import authenticate_access_token, create_access_token, revoke_access_tokens
+from swarm.plan.nodes.manager_addresses import list_manager_addresses
 from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
@@ -219,7 +220,7 @@ class UsersApi(OperatorApiActor):
                 self._clock.now(),
                 self._manager.entropy.bytes(SECRET_RANDOM_BYTES),
             )
-            created = CreatedAccessToken(text, _build_token_view(user.access_tokens[-1]), _list_manager_addresses(view))
+            created = CreatedAccessToken(text, _build_token_view(user.access_tokens[-1]), list_manager_addresses(view))
             return _build_user_transaction(cluster, user), lambda after: created
 
         cutoff = _find_cutoff(self._local_view(), turn.caller.node_id)
@@ -279,7 +280,7 @@ class UsersApi(OperatorApiActor):
             )
         except CertificateError as error:
             raise SwarmError(ErrorCode.INVALID, str(error)) from None
-        managers = _list_manager_addresses(self._local_view())
+        managers = list_manager_addresses(self._local_view())
         return UserCertificate(user.name, pem, cluster.trusted_roots, cluster.id, managers)
 
 
@@ -436,10 +437,6 @@ def _check_cutoff_unchanged(view: StoreView, name: str, cutoff: Instant | None) 
     """
     if _find_cutoff(view, name) != cutoff:
         raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
-
-
-def _list_manager_addresses(view: StoreView) -> tuple[str, ...]:
-    return tuple(sorted(node.manager.address for node in view.nodes() if node.manager is not None))
 
 
 def describe_user(view: StoreView, user: User, now: Instant) -> UserView:

@@ -41,6 +41,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.networks.directory import NetworkDirectory
 from swarm.plan.nodes.assignments import AssignmentTracker
 from swarm.plan.nodes.leases import LEASE_DURATION_S
+from swarm.plan.nodes.manager_addresses import map_manager_addresses
 from swarm.plan.nodes.removal import is_removed_node
 from swarm.plan.published_ports.directory import MeshDirectory
 from swarm.plan.usage import UsageTracker
@@ -377,7 +378,7 @@ class Dispatcher(Actor):
         self._view = view
         if view.cluster is not None:
             self._apply_cluster_change(view.cluster)
-        self._sessions.managers = {node.id: node.manager.address for node in view.nodes() if node.manager is not None}
+        self._sessions.managers = map_manager_addresses(view.nodes())
         self._directory.reset(view)
         self._mesh.reset(view)
         self._sessions.update_ingress(view)

@@ -43,6 +43,7 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Membership, Role
 from swarm.model.store.view import StoreView
 from swarm.model.versions import RETIRED_CERTIFICATES_VERSION
+from swarm.plan.nodes.manager_addresses import list_manager_addresses
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import Actor, handles
@@ -154,7 +155,7 @@ class CertificateAuthorityActor(Actor):
             (result,) = await self._store.ask(ProposeChanges((group,)), timeout_s=STORE_TIMEOUT_S)
             # If the root was rotated meanwhile, retry, or the new node would get a certificate from the old root.
             if result is None and _require_cluster(await self._read_local_view()).signing_root == cluster.signing_root:
-                return IssuedCertificate(node_id, pem, cluster.trusted_roots, _list_manager_addresses(view))
+                return IssuedCertificate(node_id, pem, cluster.trusted_roots, list_manager_addresses(view))
         raise SwarmError(ErrorCode.UNAVAILABLE, "too many nodes are joining with limited tokens at once; try again")
 
     async def _revoke_older_certificates(self, request: RetireCertificates, caller: Caller) -> None:
@@ -212,7 +213,7 @@ class CertificateAuthorityActor(Actor):
             cluster, settings=evolve(cluster.settings, certificate_expiry_s=PROVISIONAL_CERTIFICATE_LIFETIME_S)
         )
         pem = await self._sign_csr(brief, request.csr_pem, node.id, PeerRole.MANAGER)
-        return IssuedCertificate(node.id, pem, cluster.trusted_roots, _list_manager_addresses(view))
+        return IssuedCertificate(node.id, pem, cluster.trusted_roots, list_manager_addresses(view))
 
     def _verify_expired_certificate(self, request: RenewExpiredCertificate, cluster: Cluster) -> Peer:
         try:
@@ -255,7 +256,7 @@ class CertificateAuthorityActor(Actor):
                 )
             (result,) = await self._store.ask(ProposeChanges((group,)), timeout_s=STORE_TIMEOUT_S)
             if result is None:
-                return IssuedCertificate(node_id, pem, cluster.trusted_roots, _list_manager_addresses(view))
+                return IssuedCertificate(node_id, pem, cluster.trusted_roots, list_manager_addresses(view))
             if result.code not in (RefusalCode.OUT_OF_DATE, RefusalCode.NOT_FOUND):
                 raise SwarmError(ErrorCode.UNAVAILABLE, f"the certificate could not be recorded: {result.text}")
         raise SwarmError(
@@ -298,13 +299,6 @@ def _require_cluster(view: StoreView) -> Cluster:
     if view.cluster is None:
         raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")
     return view.cluster
-
-
-def _list_manager_addresses(view: StoreView) -> tuple[str, ...]:
-    """Return the sorted addresses of the managers. Call this function after the request's last `await`, so that the
-    node receives the latest list.
-    """
-    return tuple(sorted(node.manager.address for node in view.nodes() if node.manager is not None))
 
 
 def _parse_csr_key(csr_pem: bytes) -> bytes:

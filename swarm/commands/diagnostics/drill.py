@@ -25,6 +25,7 @@ from swarm.model.objects import Node
 from swarm.model.states import NodeState, PortProtocol, PublishMode, Role
 from swarm.model.store.node_names import build_node_names
 from swarm.plan.drills import DrillReport
+from swarm.plan.nodes.manager_addresses import map_manager_addresses
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.port_monitor import MonitoredPort, monitor_ports
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -110,7 +111,7 @@ def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind:
 def _list_port_probes(context: Context, views: Sequence[NodeView], target: Node) -> Iterator[MonitoredPort]:
     """Yield a probe for each TCP port in the routing mesh, addressed to a node other than the target."""
     others = [view.node for view in views if view.node.id != target.id and view.node.status.state is NodeState.READY]
-    hosts = [split_address(node.manager.address)[0] for node in others if node.manager is not None]
+    hosts = [split_address(address)[0] for address in map_manager_addresses(others).values()]
     hosts += [node.status.address for node in others if node.status.address]
     open_ports = [
         (view.service.spec.name, port.published)

@@ -18,6 +18,7 @@ from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name, owns_stack
 from swarm.plan.images.access import find_image_refusal
+from swarm.plan.nodes.manager_addresses import list_manager_ports
 from swarm.plan.ownership import list_owned_stacks, resolve_user
 
 
@@ -47,10 +48,7 @@ def _find_cluster_ports(view: StoreView) -> set[int]:
     """Return the custom port numbers that this cluster uses instead of its default ports."""
     ports = {network.port for network in view.networks.all()}
     ports.add(0 if view.cluster is None else view.cluster.settings.data_path_port)
-    ports |= {
-        int(node.manager.address.rpartition(":")[2]) for node in view.nodes() if node.manager and node.manager.address
-    }
-    return ports
+    return ports | list_manager_ports(view)
 
 
 def _is_pool_subnet(view: StoreView, subnet_text: str) -> bool:

@@ -23,7 +23,6 @@ from itertools import chain
 
 from attrs import evolve
 
-from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.published_ports import HIDDEN_FIRST, HIDDEN_LAST
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.errors import ErrorCode, SwarmError
@@ -33,6 +32,7 @@ from swarm.model.published_ports import list_hidden_ports, list_host_ports, list
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.states import PortProtocol
 from swarm.model.store.view import StoreView
+from swarm.plan.nodes.manager_addresses import list_manager_ports
 
 HIDDEN_PORT_COUNT = HIDDEN_LAST - HIDDEN_FIRST + 1
 
@@ -111,9 +111,7 @@ def _iter_free_numbers(view: StoreView, id: ServiceId, spec: ServiceSpec) -> Ite
     released = view.routes.list_released_ports()
     in_turn = (HIDDEN_FIRST + (offset + step) % HIDDEN_PORT_COUNT for step in range(HIDDEN_PORT_COUNT))
     reserved = {port.published for port in list_ingress_ports(spec)} | {number for _, number in list_host_ports(spec)}
-    reserved |= {
-        split_address(node.manager.address)[1] for node in view.nodes() if node.manager and node.manager.address
-    }
+    reserved |= list_manager_ports(view)
     for number in chain((number for number in in_turn if number not in released), released):
         key = (PortProtocol.TCP.value, number)
         is_published = view.published.get_ingress_owner(key) or view.published.get_host_port_consumers(key)

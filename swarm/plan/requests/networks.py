@@ -46,6 +46,7 @@ from swarm.model.text.quote import quote_input
 from swarm.model.versions import ATTACHABLE_NETWORKS_VERSION, SMALL_NETWORKS_VERSION
 from swarm.plan.networks.directory import is_discoverable, is_node_attached
 from swarm.plan.networks.virtual_ips import compute_virtual_address
+from swarm.plan.nodes.manager_addresses import map_manager_addresses
 from swarm.plan.requests.in_use import (
     find_current_consumers,
     find_potential_consumers,
@@ -217,8 +218,9 @@ def _collect_node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, 
     each other.
     """
     addresses: dict[IPv4Address | IPv6Address, str] = {}
+    managers = map_manager_addresses(view.nodes())
     for node in view.nodes():
-        advertised = [] if node.manager is None else [split_address(node.manager.address)[0]]
+        advertised = [split_address(managers[node.id])[0]] if node.id in managers else []
         for host in (node.status.address, *advertised):
             try:
                 addresses[ip_address(host)] = format_node_name(view, node.id)

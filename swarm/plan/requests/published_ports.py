@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.published_ports import MESH_PLUGIN, PUBLISHED_FIRST, PUBLISHED_LAST, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.addresses.tunnels import TUNNEL_PROBE_PORT
@@ -23,6 +22,7 @@ from swarm.model.specs import Port, ServiceSpec
 from swarm.model.states import Availability, NodeState, PortProtocol, PublishMode, Role
 from swarm.model.store.view import StoreView
 from swarm.model.versions import INGRESS_PORTS_VERSION
+from swarm.plan.nodes.manager_addresses import list_manager_ports
 
 LISTED_NODES_MAX = 10
 """The maximum number of nodes to list by name. Any further nodes are only counted."""
@@ -148,11 +148,6 @@ def _find_rollback_port_owner(view: StoreView, id: ServiceId | None, key: HostPo
             if revision is not None and key in map(_to_host_port, list_ingress_ports(revision.spec)):
                 return service.id
     return None
-
-
-def list_manager_ports(view: StoreView) -> set[int]:
-    """Return the TCP ports on which the managers accept cluster connections."""
-    return {split_address(node.manager.address)[1] for node in view.nodes() if node.manager and node.manager.address}
 
 
 def _list_tunnel_ports(view: StoreView) -> set[int]:

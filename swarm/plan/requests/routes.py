@@ -34,7 +34,7 @@ from swarm.plan.ingress.ownership import HostOwnership, describe_foreign_hold, g
 from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
 from swarm.plan.ingress.sites import can_split_requests
 from swarm.plan.networks.stacks import find_stack
-from swarm.plan.requests.published_ports import list_manager_ports
+from swarm.plan.nodes.manager_addresses import list_manager_ports
 
 HOSTS_MAX = 20_000
 """The maximum number of routed hosts in a cluster. Every ingress node keeps each of them, and its certificate, in memory."""

@@ -80,6 +80,16 @@ async def test_watch_overrun_resends_the_full_assignment_set(autojump_clock: tri
         assert isinstance(share, Assignments) and share.full and [each.task.id for each in share.tasks] == ["t1"]
 
 
+async def test_manager_without_an_address_is_not_announced(autojump_clock: trio.testing.MockClock) -> None:
+    async with world() as here:
+        agent = await here.ready()
+        here.actor.fail_watchers(SwarmError(ErrorCode.OVERRUN, "too slow"))  # the dispatcher then reads all nodes again
+        restored = Node(NodeId("restored"), manager=ManagerStatus(RaftId(1), ""))
+        here.store.apply([(Create(restored),)], Version(here.store.version + 1))
+        update = await agent.next()
+        assert isinstance(update, SessionChanged) and update.managers == ()
+
+
 async def test_changes_to_own_node_managers_and_roots_are_sent(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         first, second = await here.ready(), await here.ready(caller(N2))
