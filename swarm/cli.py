@@ -58,7 +58,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "top": LazyCommand("watching", "Show a live view of the cluster in the terminal."),
         "exec": LazyCommand("exec", "Execute a command in a running task on any node."),
         "run": LazyCommand("exec", "Run a command in a one-off task with a service's image and settings."),
-        "cp": LazyCommand("exec", "Copy files between a task and the local filesystem."),
+        "cp": LazyCommand("exec", "Copy files between a task or volume and the local filesystem."),
         "port-forward": LazyCommand("port_forward", "Forward local ports to a running task on any node."),
         "stop": LazyCommand("local", "Stop this machine's daemon; its tasks keep running."),
         "leave": LazyCommand("local", "Leave the cluster, stopping this node's tasks and erasing its state."),
@@ -75,6 +75,9 @@ class Root(LazyGroup, ErrorReportingGroup):
         "route": LazyCommand("route", "Show the routes to services, and their access log.", group="app"),
         "network": LazyCommand("network", "Manage networks.", group="app"),
         "volume": LazyCommand("volume", "Manage volumes on the nodes' disks or from storage drivers.", group="app"),
+        "backup-target": LazyCommand(
+            "backup_target", "Manage the storage outside the cluster that backups are written to.", group="app"
+        ),
         "image": LazyCommand("image", "Manage images that nodes share without a registry.", group="app"),
         "registry": LazyCommand("image", "Manage the registry logins that nodes use to pull images.", group="registry"),
         "stack": LazyCommand("stack", "Manage stacks deployed from Compose files.", group="app"),
@@ -94,6 +97,7 @@ class Root(LazyGroup, ErrorReportingGroup):
         "replay": LazyCommand("local", "Replay the Raft log and compare past decisions with this version's."),
         "backup": LazyCommand("local", "Back up the running cluster, including its keys, to a file."),
         "restore": LazyCommand("local", "Restore a cluster from a backup, with this machine as its only manager."),
+        "recover": LazyCommand("local", "Rebuild a lost cluster, with its images and volumes, from a backup target."),
         "service": LazyCommand("svc", "Same as svc.", group="app", hidden=True),
         "version": LazyCommand("local", "Print the version.", hidden=True),
     }

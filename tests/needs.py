@@ -35,7 +35,7 @@ Need: TypeAlias = str | Callable[[], str]
 TOOLS = (
     "bash", "bridge", "busybox", "certutil", "dash", "docker", "dockerd", "git", "haproxy", "ip", "ip6tables-legacy",
     "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "nft", "nsenter",
-    "prometheus", "setpriv", "sysctl", "systemd-analyze", "unshare", "wg",
+    "prometheus", "restic", "restic-0.18", "setpriv", "ssh", "sshd", "sysctl", "systemd-analyze", "unshare", "weed", "wg",
 )  # fmt: skip
 """Programs that must be in the PATH."""
 
@@ -93,7 +93,7 @@ def _probe_browser() -> str:
 
 
 def _probe_pebble() -> str:
-    remedy = "run `.ci/pebble DIRECTORY`, and add the directory to the PATH"
+    remedy = "run `.ci/trixie DIRECTORY pebble`, and add the directory to the PATH"
     program = shutil.which("pebble")
     if program is None or shutil.which("pebble-challtestsrv") is None:
         return f"Pebble is not installed: {remedy}"
@@ -119,6 +119,8 @@ FEATURES = {
     "browser": Feature(probe=_probe_browser),
     # The ACME test server and its DNS server. They run only in network namespaces without Internet access.
     "pebble": Feature(("netns",), _probe_pebble),
+    # An S3 server. It runs only in network namespaces without Internet access.
+    "seaweedfs": Feature(("netns", "weed", "setpriv", "unshare")),
     **{name: Feature(("root", f"mkfs.{name}"), partial(_probe_loop_disk, name)) for name in loop_disks.FILE_SYSTEMS},
 }
 

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from swarm.actors.networks.messages import NameServer
     from swarm.executors.capabilities import SharesImages
     from swarm.executors.registry import ExecutorRegistry
+    from swarm.ports.backups.restic import Restic
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
     from swarm.ports.volumes.csi_plugins import CsiPlugins
@@ -206,6 +207,10 @@ class NodePorts(Protocol):
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
         """Return the interface to the host's CSI plugins, or None if the host has no CSI plugins."""
+        ...
+
+    def make_restic(self, state: StateDir) -> Restic:
+        """Return the interface to restic. Nothing is started, and restic need not be installed."""
         ...
 
     def make_tunnel_devices(self) -> TunnelDevices | None:

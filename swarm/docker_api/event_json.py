@@ -19,7 +19,14 @@ from swarm.plan.cluster_events import ClusterEvent, EventSubject
 
 PAST_EVENTS_MAX = 256
 """The maximum number of past events that a client receives, as in Docker."""
-_OMITTED_SUBJECTS = (EventSubject.ALERT, EventSubject.WEBHOOK, EventSubject.RELEASE, EventSubject.CERTIFICATE)
+_OMITTED_SUBJECTS = (
+    EventSubject.ALERT,
+    EventSubject.WEBHOOK,
+    EventSubject.RELEASE,
+    EventSubject.CERTIFICATE,
+    EventSubject.BACKUP,
+    EventSubject.BACKUP_TARGET,
+)
 """The subjects that have no counterpart in Docker."""
 _SUBJECTS_WITH_DERIVED_IDS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
 """The subjects that are keyed by name in the store and have an ID only in the Docker API."""

@@ -31,6 +31,10 @@ class AlertKind(StrEnum):
     INGRESS_DOWN = "ingress-down"
     RENEWAL_FAILED = "renewal-failed"
     CERTIFICATE_EXPIRING = "certificate-expiring"
+    BACKUP_FAILED = "backup-failed"
+    BACKUP_OVERDUE = "backup-overdue"
+    BACKUP_CHECK_FAILED = "backup-check-failed"
+    BACKUP_MAINTENANCE_FAILED = "backup-maintenance-failed"
 
 
 @union_tag("Alert")
@@ -42,7 +46,7 @@ class Alert:
     kind: str
     """An `AlertKind` value. Later releases may add other values."""
     object_id: str
-    """The store key of the node, service, stack, volume or certificate that has the problem."""
+    """The store key of the node, service, stack, volume, certificate or backup repository that has the problem."""
     name: str
     """The object's name when the alert fired. It is stored because the alert outlives the object."""
     text: str

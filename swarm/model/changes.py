@@ -46,6 +46,10 @@ class Kind(StrEnum):
     """The TLS certificates of routed hosts."""
     ACME_ACCOUNT = "acme-account"
     ACME_BUCKET = "acme-bucket"
+    BACKUP_TARGET = "backup-target"
+    BACKUP_REPOSITORY = "backup-repository"
+    BACKUP = "backup"
+    BACKUP_OPERATION = "backup-operation"
     AUDIT = "audit"
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
 

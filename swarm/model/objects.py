@@ -15,6 +15,9 @@ from attrs import field, frozen
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.cluster import Cluster as Cluster
 from swarm.model.cluster import JoinTokens as JoinTokens
@@ -471,4 +474,8 @@ StoreObject: TypeAlias = (
     | HostCertificate
     | AcmeAccount
     | AcmeRateBucket
+    | BackupTarget
+    | BackupRepository
+    | Backup
+    | BackupOperation
 )

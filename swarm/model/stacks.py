@@ -11,6 +11,7 @@ from enum import IntEnum, StrEnum
 
 from attrs import field, frozen
 
+from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
 from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, ServiceSpec
@@ -62,6 +63,20 @@ class VolumeCopies:
 
 
 @frozen
+class VolumeBackup:
+    """The backup policy that a stack declares for a volume. A field that is None keeps its value, or gets its default."""
+
+    name: str
+    """The volume's name, which may have placeholders for the slot and the service's name."""
+    target: str
+    """The name of the backup target, or an empty string to turn backups off."""
+    schedule: str | None = None
+    keep: Retention | None = None
+    may_create: bool = True
+    """Whether to accept a volume that does not exist yet."""
+
+
+@frozen
 class StackDeclaration:
     """The desired state of a stack, or a fragment of it, with every object under its name in the cluster."""
 
@@ -75,6 +90,7 @@ class StackDeclaration:
     copies: tuple[VolumeCopies, ...] = ()
     volumes: tuple[CsiVolumeSpec, ...] = ()
     """The stack's CSI volumes."""
+    backups: tuple[VolumeBackup, ...] = ()
 
 
 @union_tag("StackPart")
@@ -174,7 +190,7 @@ class ReleaseStep:
 
     verb: StepVerb
     kind: str
-    """The kind of object: `service`, `network`, `secret`, `config` or `volume`."""
+    """The kind of object: `service`, `network`, `secret`, `config`, `volume` or `backup-policy`."""
     name: str
     text: str = ""
     """A human-readable description of the change."""

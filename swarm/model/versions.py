@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_prefix
 from swarm.model.alerts import Alert, Webhook
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.failures import TaskFailure
@@ -31,7 +34,9 @@ from swarm.model.specs import (
 )
 from swarm.model.stacks import Release, Stack, StackDeclaration, StackPart
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
+from swarm.model.volumes.archives import VolumeArchiveSpec
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.markers import PromotionSource
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 
 FILES_AND_NETWORKS_VERSION = 2
@@ -139,7 +144,11 @@ ROUTES_VERSION = 10
 """The version that added routes, hidden ports, and the certificates of routed hosts. Older managers do not know these
 objects, and older nodes run no proxy.
 """
-VERSION = ROUTES_VERSION
+BACKUPS_VERSION = 11
+"""The version that added backup targets, and backups, restores, exports and imports of volumes. Older managers do not know
+these objects, and older nodes run no backup jobs.
+"""
+VERSION = BACKUPS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
 """
@@ -233,7 +242,9 @@ def compute_message_version(message: object) -> int:
     if isinstance(settings, ClusterSettings):
         return _compute_settings_version(settings)
     if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
-        # Only routes need a check: every leader that supports stack releases understands the other fields.
+        # Only backups and routes need a check: every leader that supports stack releases understands the other fields.
+        if declaration.backups:
+            return BACKUPS_VERSION
         return ROUTES_VERSION if any(service.routes for service in declaration.services) else FIRST_PROTOCOL_VERSION
     if isinstance(spec, CsiVolumeSpec):
         return CSI_VOLUMES_VERSION
@@ -241,6 +252,8 @@ def compute_message_version(message: object) -> int:
         return PORT_FORWARD_VERSION
     if isinstance(getattr(message, "wanted", None), OneOffSpec):
         return ONE_OFF_TASKS_VERSION
+    if isinstance(getattr(message, "wanted", None), VolumeArchiveSpec):
+        return BACKUPS_VERSION
     if getattr(message, "quota", None):  # a request that changes a user
         return ACCESS_CONTROL_VERSION
     if getattr(message, "template", None) or getattr(message, "driver", None):  # a request for a secret or config
@@ -268,6 +281,10 @@ def _compute_settings_version(settings: ClusterSettings) -> int:
 
 
 def _compute_volume_version(volume: Volume) -> int:
+    if any(primary.promotion and primary.promotion.source is PromotionSource.STAGED for primary in volume.homes):
+        return BACKUPS_VERSION
+    if volume.backup is not None or volume.recovery is not None:
+        return BACKUPS_VERSION
     has_generations = volume.directories or any(primary.generation for primary in volume.homes)
     return (
         VOLUME_GENERATIONS_VERSION
@@ -339,12 +356,16 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, ALERTS_VERSION)
             if isinstance(change.object, HostCertificate | AcmeAccount | AcmeRateBucket):
                 version = max(version, ROUTES_VERSION)
+            if isinstance(change.object, BackupTarget | BackupRepository | Backup | BackupOperation):
+                version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, CsiVolume):
                 version = max(version, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Stack | Release | StackPart):
                 version = max(version, RELEASES_VERSION)
             if isinstance(change.object, StackPart) and any(spec.routes for spec in change.object.content.services):
                 version = max(version, ROUTES_VERSION)
+            if isinstance(change.object, StackPart) and change.object.content.backups:
+                version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, Revision):
                 version = max(version, _compute_manager_version(change.object.spec))
                 version = max(

@@ -13,6 +13,8 @@ from attrs import evolve, field, frozen
 
 from swarm.model.alerts import Alert
 from swarm.model.audit import AuditRecord, AuditResult
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
@@ -28,6 +30,7 @@ from swarm.model.store.node_names import format_author_name, format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
 from swarm.plan.alerts.transitions import AlertTransition, list_transitions
+from swarm.plan.backups.events import describe_target_change, find_operation_event
 from swarm.plan.ingress.certificate_events import describe_certificate_change
 from swarm.plan.volumes.events import find_volume_events
 
@@ -41,6 +44,8 @@ EVENT_KINDS = frozenset(Kind) - {
     Kind.STACK_PART,
     Kind.ACME_ACCOUNT,
     Kind.ACME_BUCKET,
+    Kind.BACKUP_REPOSITORY,
+    Kind.BACKUP,
 }
 """The store tables whose changes can produce events. Revisions are reported as part of their service's events."""
 
@@ -69,6 +74,12 @@ class EventSubject(StrEnum):
     """A user. Only admins may see these events."""
     CERTIFICATE = "certificate"
     """The certificate of a routed host. The action is a `CertificateAction`."""
+    BACKUP = "backup"
+    """A backup, restore or check that has ended. The action is a `BackupAction`. Users other than admins see only the
+    events of their own volumes.
+    """
+    BACKUP_TARGET = "backup-target"
+    """A backup target. Only admins may see these events."""
 
 
 class EventAction(StrEnum):
@@ -128,7 +139,7 @@ class ClusterEvent:
     subject: str
     """An `EventSubject` value. Later releases may add other values."""
     action: str
-    """An `EventAction`, `VolumeAction` or `CertificateAction` value."""
+    """An `EventAction`, `VolumeAction`, `CertificateAction` or `BackupAction` value."""
     id: str
     """The subject's ID in the store."""
     name: str
@@ -181,6 +192,10 @@ def build_events(view: StoreView, changes: Iterable[Event], now: Instant) -> Ite
                 later += _build_release_events(view, change, now)
             case HostCertificate() as certificate:
                 later += _build_certificate_events(certificate, change, now)
+            case BackupOperation():
+                later += _build_backup_events(view, change)
+            case BackupTarget() as target:
+                later += _build_backup_target_events(target, change, now)
             case Cluster() as cluster:
                 yield from _build_cluster_events(cluster, change, now)
             case ClusterFile() as file if file.created_at != NEVER:  # other records only guard a transaction
@@ -200,6 +215,8 @@ def add_audited_events(events: Iterable[ClusterEvent], record: AuditRecord) -> I
     """
     for event in events:
         is_unsigned = not event.by and event.subject not in (EventSubject.TASK, EventSubject.JOB)
+        if event.subject == EventSubject.BACKUP_TARGET:  # a target does not store when it was last changed
+            event = evolve(event, at=record.at)
         yield evolve(event, by=record.user) if is_unsigned else event
     subject, _, verb = record.action.partition(".")
     if (
@@ -444,6 +461,34 @@ def _build_certificate_events(certificate: HostCertificate, change: Event, now: 
         action, text = described
         host, index = certificate.host, Version(0) if after is None else after.version
         yield ClusterEvent(EventSubject.CERTIFICATE, action.value, host, host, now, text=text, index=index)
+
+
+def _build_backup_events(view: StoreView, change: Event) -> Iterator[ClusterEvent]:
+    operation = change.after
+    if isinstance(operation, BackupOperation) and (event := find_operation_event(view, change.before, operation)):
+        yield ClusterEvent(
+            EventSubject.BACKUP,
+            event.action.value,
+            operation.id,
+            event.name,
+            operation.finished_at,
+            format_author_name(view, operation.requested_by) if operation.requested_by else MANAGERS_AUTHOR,
+            event.text,
+            event.attributes,
+            operation.created_at,
+            operation.version,
+        )
+
+
+def _build_backup_target_events(target: BackupTarget, change: Event, now: Instant) -> Iterator[ClusterEvent]:
+    text = ""
+    if isinstance(change.before, BackupTarget) and isinstance(change.after, BackupTarget):
+        text = describe_target_change(change.before, change.after)
+        if not text:
+            return
+    at = target.created_at if change.before is None else now
+    subject, name = EventSubject.BACKUP_TARGET, target.name
+    yield _make_event(subject, change, name, name, at, text=text, born_at=target.created_at)
 
 
 def _build_alert_event(transition: AlertTransition) -> ClusterEvent:

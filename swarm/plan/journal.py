@@ -16,6 +16,9 @@ from attrs import define, evolve, field
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
@@ -216,7 +219,9 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return max(at, created_at)
         case HostCertificate(changed_at=at):
             return at
-        case AcmeAccount() | AcmeRateBucket():
+        case BackupOperation(created_at=created_at, started_at=started_at, finished_at=finished_at):
+            return max(created_at, started_at, finished_at)
+        case AcmeAccount() | AcmeRateBucket() | BackupTarget() | BackupRepository() | Backup():
             return NEVER
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)

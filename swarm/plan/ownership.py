@@ -91,6 +91,8 @@ def _list_stack_references(view: StoreView, name: str) -> Iterator[str]:
             yield found.labels.get(STACK_LABEL, "")
     if view.volumes.get_by_name(name) or view.volumes.of_drivers.get_by_name(name) or view.volumes.get_consumers(name):
         yield ""
+    elif view.backups.list_volume_repositories(name):
+        yield ""  # a removed volume can still be restored
 
 
 def _find_prefix_claimant(view: StoreView, grants: Collection[str], name: str) -> Iterator[str]:

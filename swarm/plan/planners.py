@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from swarm.plan.backups.image_planner import ImageBackupsPlanner
+from swarm.plan.backups.planner import BackupsPlanner
+from swarm.plan.backups.recovery_planner import RecoveryPlanner
+from swarm.plan.backups.restore_planner import RestoresPlanner
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.numbers import NodeNumbersPlanner
@@ -44,4 +48,8 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     MovesPlanner,
     ReplicationPlanner,
     StrandedSidecarPlanner,
+    BackupsPlanner,
+    RestoresPlanner,
+    ImageBackupsPlanner,
+    RecoveryPlanner,
 )

@@ -7,6 +7,8 @@ dropped.
 
 Users keep their roles, but their logins and invitations are revoked, because the backup cannot show which of them were
 revoked after it was taken.
+
+A recovery (`swarm recover`) also removes the workers, and marks all volumes as lost; see `backups/lost_cluster.py`.
 """
 
 from __future__ import annotations
@@ -20,6 +22,14 @@ from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.plan.alerts.webhooks import restore_webhooks
+from swarm.plan.backups.lost_cluster import (
+    RecoveryOptions,
+    distrust_catalog,
+    has_current_retention_rules,
+    mark_volumes_lost,
+    protect_existing_backups,
+    reconnect_targets,
+)
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.stacks.history import cancel_release
 from swarm.plan.user_logins import revoke_logins
@@ -27,15 +37,32 @@ from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 
 
 def restore_cluster_state(
-    store: Store, manager: Node, now: Instant, hostname: str = "", *, keeps_webhooks: bool = True
+    store: Store,
+    manager: Node,
+    now: Instant,
+    hostname: str = "",
+    *,
+    keeps_webhooks: bool = True,
+    recovery: RecoveryOptions | None = None,
 ) -> list[str]:
-    """Modify `store` in place so that `manager` is its only manager. Return the names of the removed managers.
+    """Modify `store` in place so that `manager` is its only manager. Return the names of the removed nodes.
 
     `hostname` identifies the manager in the restore's audit record, because its node has not reported a description
     yet. Unless `keeps_webhooks` is true, the webhooks that receive alerts are removed.
     """
     assert store.cluster is not None, "a backup must contain a cluster object"
-    _apply_transaction(store, mark_restored_volumes_unverified(store))
+    is_all_lost = recovery is not None and not recovery.keeps_workers
+    if recovery is not None:
+        _apply_transaction(store, reconnect_targets(store, recovery))
+    if recovery is not None and is_all_lost:
+        _apply_transaction(store, mark_volumes_lost(store, recovery, now))
+    else:
+        _apply_transaction(store, mark_restored_volumes_unverified(store))
+    if catalog_changes := distrust_catalog(store, now):
+        _apply_transaction(store, catalog_changes)
+    may_have_outdated_rules = recovery is None or not has_current_retention_rules(store, recovery)
+    if may_have_outdated_rules and (policy_changes := protect_existing_backups(store, now)):
+        _apply_transaction(store, policy_changes)
     # The release may have gone on after the backup was taken, and must not run its jobs a second time.
     for stack in list(store.stacks.all()):
         if cancellation := cancel_release(store, stack.name, "the cluster was restored from a backup", now):
@@ -44,8 +71,9 @@ def restore_cluster_state(
         _apply_transaction(store, webhook_changes)
     forgotten = []
     for node in list(store.nodes()):
-        if node.role is Role.MANAGER or node.spec.desired_role is Role.MANAGER:
-            reason = f"node {node.description.hostname or node.id} was a manager before the cluster was restored from a backup"
+        if is_all_lost or Role.MANAGER in (node.role, node.spec.desired_role):
+            fate = "was lost" if is_all_lost else "was a manager"
+            reason = f"node {node.description.hostname or node.id} {fate} before the cluster was restored from a backup"
             forgotten.append(node.description.hostname or node.id)
             _apply_transaction(store, build_node_removal(store, store.cluster, node, now, reason))
     users = tuple([revoke_logins(user, now) for user in store.cluster.people])
@@ -53,7 +81,8 @@ def restore_cluster_state(
     group: Transaction = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=users)))
     if not store.audit.older_managers:
         name = hostname or manager.id
-        record = AuditRecord(now, manager.id, "swarm restore", "cluster.restore", (f"node/{name}",), user=name)
+        command = "swarm restore" if recovery is None else "swarm recover"
+        record = AuditRecord(now, manager.id, command, "cluster.restore", (f"node/{name}",), user=name)
         group = (*group, AppendAudit(sanitize_record(record)))
     _apply_transaction(store, group)
     return forgotten

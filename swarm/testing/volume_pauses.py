@@ -79,11 +79,14 @@ class _FakePausePorts:
             self.machine.recorded = list(containers)
 
 
-async def pause_for_snapshot(world: World, entropy: Entropy, containers: Sequence[str]) -> None:
+async def pause_for_snapshot(
+    world: World, entropy: Entropy, containers: Sequence[str], *, has_faults: bool = True
+) -> None:
     """Pause and then unpause the containers. Raise `TreeCopyError` if an injected fault aborts the round."""
     if not containers:
         return
-    fault = PAUSE_FAULTS[entropy.integer(0, len(PAUSE_FAULTS) - 1)] if entropy.integer(1, PAUSES_PER_FAULT) == 1 else ""
+    is_faulty = has_faults and entropy.integer(1, PAUSES_PER_FAULT) == 1
+    fault = PAUSE_FAULTS[entropy.integer(0, len(PAUSE_FAULTS) - 1)] if is_faulty else ""
     ends_at = trio.current_time() + entropy.uniform(
         0.0, SNAPSHOT_DURATION_S + 2 * ENGINE_CALL_DURATION_RANGE_S[1] * len(containers)
     )

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from math import inf
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, get_args
 
 import trio
 from attrs import define, evolve, field
@@ -28,6 +28,7 @@ from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import DaemonIncarnation
 from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk
 from swarm.testing.volume_pauses import pause_for_snapshot
+from swarm.testing.volume_snapshots import SimSnapshotFiles
 from swarm.testing.world import World
 from swarm.transfer import messages as transfer
 from swarm.transfer.volumes.execution import (
@@ -36,6 +37,7 @@ from swarm.transfer.volumes.execution import (
     catch_volume_errors,
     list_affected_volumes,
 )
+from swarm.transfer.volumes.snapshots import VolumeSnapshots
 from swarm.wire.messages.volume_moves import ReportMoveStepDone, ReportReplicaStored
 
 T = TypeVar("T")
@@ -71,6 +73,7 @@ class _TransferProcessState:
 
     disk: VolumeDisk
     life: DaemonIncarnation
+    snapshots: VolumeSnapshots
     offers: dict[tuple[type, str], transfer.SendVolume | transfer.SendSnapshot] = field(factory=dict)
     """The latest send request, keyed by request class and volume name."""
     finished: dict[str, float] = field(factory=dict)
@@ -96,6 +99,8 @@ class SimTransfer:
         self._rules = rules
         self._disks = disks
         self._execute = execute
+        self.has_snapshot_faults = False
+        """Whether the pauses for local snapshots fail at random, as those of replication rounds always do."""
         self._processes: dict[str, _TransferProcessState] = {}
         self._refused_at: dict[str, float] = {}
         """For each transfer token, the time when a source first rejected it as unknown."""
@@ -126,6 +131,7 @@ class SimTransfer:
             transfer.SendVolume: self._record_send_request,
             transfer.SendSnapshot: self._record_send_request,
             **locked,
+            **dict.fromkeys(get_args(transfer.SnapshotRequest), self._handle_snapshot_request),
         }
 
     def _find_process(self, host: str) -> _TransferProcessState | None:
@@ -133,8 +139,17 @@ class SimTransfer:
         if ports is None or ports.life.revoked:
             return None
         if host not in self._processes or self._processes[host].life is not ports.life:
-            self._processes[host] = _TransferProcessState(self._disks[host], ports.life)
+            disk = self._disks[host]
+            execute = partial(self._execute, disk, ports.life)
+            files = SimSnapshotFiles(self._world, self._entropy, disk, execute, lambda: self.has_snapshot_faults)
+            snapshots = VolumeSnapshots(files, files, disk.machine.clock)
+            self._processes[host] = _TransferProcessState(disk, ports.life, snapshots)
         return self._processes[host]
+
+    async def _handle_snapshot_request(self, machine: SimMachine, request: transfer.SnapshotRequest) -> object:
+        if (process := self._find_process(machine.name)) is None:
+            await trio.sleep_forever()
+        return await catch_volume_errors(process.snapshots.handle, request)
 
     async def _record_send_request(
         self, machine: SimMachine, request: transfer.SendVolume | transfer.SendSnapshot

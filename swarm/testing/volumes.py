@@ -29,6 +29,7 @@ from swarm.testing.checks.volumes import VolumeRules, list_mounted_volumes
 from swarm.testing.sim.images import EngineHooks
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import DaemonIncarnation
+from swarm.testing.sim.volume_directories import VolumeDirectories
 from swarm.testing.sim.volume_disk import ContainerMount, ProcedureInterrupted, VolumeDisk
 from swarm.testing.sim_node import SimNode
 from swarm.testing.tasks import SimulatedTask
@@ -87,7 +88,8 @@ class SimVolumes:
         self._crash_point: _ScheduledCrash | None = None
         self._skews_s = (0.0, 0.0)
         hooks.on_start.append(self._start_container)
-        hooks.orders.update(SimTransfer(world, entropy, self.rules, self._disks, self.execute).make_handlers())
+        self.transfer = SimTransfer(world, entropy, self.rules, self._disks, self.execute)
+        hooks.orders.update(self.transfer.make_handlers())
         world.checkers.on_event.insert(0, self._record_disk_node_ids)  # before the rules see the event
         world.start_soon(self._run_volume_write_loop)
 
@@ -107,6 +109,7 @@ class SimVolumes:
             self.rules.disks.append(disk)
         disk.machine = machine
         machine.volumes = partial(SimVolumeAccess, self, disk)
+        machine.restic.directories = VolumeDirectories(disk)
         machine.on_power_off = partial(self._simulate_power_loss, disk)
 
     def find_disk(self, node_id: NodeId) -> VolumeDisk | None:

@@ -40,6 +40,7 @@ from swarm.model.ids import TaskId
 from swarm.model.specs import RaftSettings
 from swarm.model.states import Role
 from swarm.moved import add_released_names
+from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.ports.clock import SystemClock, monotonic_seconds
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError
@@ -48,6 +49,7 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Inlet
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.doubles.loads import SimulatedLoads
+from swarm.testing.doubles.restic import BackupStorage, ResticHost
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.executor import SimulatedMachine, TaskScript
 from swarm.testing.leader_scopes import watch_leader_scopes
@@ -99,6 +101,8 @@ class World:
         self._epoch_s = compute_world_start_time(level, SystemClock().now())
         self.entropy = SeededEntropy(f"world {seed}")
         self.network = SimNetwork(SeededEntropy(f"net {seed}"))
+        self.backup_storage = BackupStorage(SeededEntropy(f"backups {seed}"))
+        """The backup targets, which all hosts share."""
         self.nodes: dict[str, SimNode] = {}
         self.checkers = Checkers(latest_clock=self._get_latest_host_time)
         self.turns = TurnRecorder(self.checkers.fail)
@@ -153,7 +157,7 @@ class World:
             files=MemoryTaskFiles(on_place=check_files),
             on_start=self.checkers.check_task_start,
         )
-        return SimMachine(name, entropy, tasks, clock, generic=generic)
+        return SimMachine(name, entropy, tasks, clock, generic=generic, restic=ResticHost(self.backup_storage))
 
     def start(self, name: str, *, force_new_cluster: bool = False) -> None:
         """Start a host's daemon. If it fails during startup it is restarted, as a service manager would do."""
@@ -224,18 +228,19 @@ class World:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the backup is incomplete")
         return ClusterBackup(b"".join(part.data for part in parts), parts[0].index)
 
-    async def restore(self, name: str, backup: ClusterBackup) -> None:
-        """Restore a backup on an empty host, as `swarm restore` does.
+    async def restore(self, name: str, backup: ClusterBackup, recovery: RecoveryOptions | None = None) -> None:
+        """Restore a backup on an empty host, as `swarm restore` does, or as `swarm recover` does with `recovery`.
 
         The cluster continues from the backup. No other manager may be running.
         """
         node = self.nodes[name]
         assert not node.is_up and not node.machine.node_id, f"{name} must be down and have no node state"
         ports = SimPorts(node.machine, self.network, self.level)
-        await restore_state(node.config, ports, backup.body, backup.index)
+        await restore_state(node.config, ports, backup.body, backup.index, recovery=recovery)
         snapshot = node.machine.log.snapshot
         assert snapshot is not None, "a restored Raft log must begin with a snapshot"
-        await self.checkers.check_restore(backup.body, backup.index, snapshot)
+        is_all_lost = recovery is not None and not recovery.keeps_workers
+        await self.checkers.check_restore(backup.body, backup.index, snapshot, is_all_lost=is_all_lost)
 
     async def stop(self, name: str) -> None:
         """Stop a host's daemon gracefully."""

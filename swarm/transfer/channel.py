@@ -6,6 +6,7 @@ The daemon numbers its requests, and several may be in flight. Each gets any num
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Generic, TypeAlias, TypeVar, cast, get_args
@@ -120,16 +121,34 @@ class Channel(Generic[Outgoing, Incoming]):
         self._structure = _converter.get_structure_hook(incoming_type)
         self._incoming_type = incoming_type
         self._send_lock = trio.Lock()
+        self._is_broken = False
+        self._unsent: deque[memoryview] = deque()
+        """The frames that have not been written yet. The first may have been written in part."""
 
     async def send(self, frame: Outgoing) -> bool:
-        """Send a frame. Return False if the channel is closed."""
-        data = msgpack.packb(self._unstructure(frame), unicode_errors=_UNICODE_ERROR_HANDLER)
+        """Send a frame. Return False if the channel is closed.
+
+        If the caller is canceled, the next call sends the rest of the frame. Without that, the receiver would mistake
+        the following frames for the missing part, and never answer them.
+        """
+        self._unsent.append(memoryview(msgpack.packb(self._unstructure(frame), unicode_errors=_UNICODE_ERROR_HANDLER)))
         async with self._send_lock:
             try:
-                await self._stream.send_all(data)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                return False
-        return True
+                while self._unsent:
+                    sent_bytes = await self._send_some(self._unsent[0])
+                    if rest := self._unsent.popleft()[sent_bytes:]:
+                        self._unsent.appendleft(rest)
+            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+                self._unsent.clear()
+                self._is_broken = True
+        return not self._is_broken
+
+    async def _send_some(self, data: memoryview) -> int:
+        """Write the start of `data`, and return the number of bytes written. A canceled call has written nothing."""
+        if isinstance(self._stream, trio.SocketStream):  # its `send_all` does not say how far it got
+            return await self._stream.socket.send(data)
+        await self._stream.send_all(data)
+        return len(data)
 
     async def receive_frames(self) -> AsyncGenerator[Incoming, None]:
         """Yield frames until the other side closes the channel or dies."""

@@ -12,14 +12,18 @@ from swarm.transfer import messages as api
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import HoldersUnreachable
 from swarm.transfer.images.image_transfer import ImageNotFound, ImageTransfer
+from swarm.transfer.images.layouts import ImageLayouts
 from swarm.transfer.images.uploads import ImageUploads, UploadRejected
 from swarm.transfer.messages import Done, Failure, FailureKind, assert_result_type
 from swarm.transfer.service import OnProgress
 from swarm.transfer.state_files import is_disk_full
+from swarm.transfer.volumes.access import EngineVolumes
+from swarm.transfer.volumes.archives import VolumeArchives
 from swarm.transfer.volumes.execution import VolumeLocks, catch_volume_errors
 from swarm.transfer.volumes.failover import FailoverHandler
 from swarm.transfer.volumes.migration import VolumeMigration
 from swarm.transfer.volumes.replication import VolumeReplication
+from swarm.transfer.volumes.snapshots import VolumeSnapshots
 
 IDLE_TIMEOUT_S = 60.0
 """Seconds without a request after which the transfer process may exit. The process keeps running while any of its
@@ -34,19 +38,24 @@ class RequestDispatcher:
         self,
         images: ImageTransfer,
         uploads: ImageUploads,
+        layouts: ImageLayouts,
         engine: LocalEngine,
         port: int,
         migration: VolumeMigration,
         replication: VolumeReplication,
         failover: FailoverHandler,
+        snapshots: VolumeSnapshots,
     ) -> None:
         self._images = images
         self._uploads = uploads
+        self._layouts = layouts
         self._engine = engine
         self._port = port
         self._migration = migration
         self._replication = replication
         self._failover = failover
+        self._snapshots = snapshots
+        self._archives = VolumeArchives(EngineVolumes(engine))
         self._locks = VolumeLocks()
         self._active_count = 0
         self._last_active_at = trio.current_time()
@@ -54,15 +63,20 @@ class RequestDispatcher:
     @property
     def is_idle(self) -> bool:
         """Whether no request has run for `IDLE_TIMEOUT_S`. The daemon's periodic `GetImageInventory` does not count."""
-        return not self._active_count and trio.current_time() > self._last_active_at + IDLE_TIMEOUT_S
+        is_busy = self._active_count or self._archives.has_work
+        return not is_busy and trio.current_time() > self._last_active_at + IDLE_TIMEOUT_S
 
     async def dispatch(self, request: api.AnyTransferRequest, on_progress: OnProgress) -> object:
         """Run a request. Return the result that its class declares, or a `Failure`."""
         is_work = not isinstance(request, api.GetImageInventory)
         self._active_count += is_work
         try:
+            if isinstance(request, api.ArchiveRequest):
+                return await catch_volume_errors(self._archives.handle, request)
             if isinstance(request, api.VolumeRequest):
                 return await catch_volume_errors(self._handle_volume_request, request)
+            if isinstance(request, api.SnapshotRequest):
+                return await catch_volume_errors(self._snapshots.handle, request)
             return await self._handle_image_request(request, on_progress)
         except ImageNotFound as error:
             return Failure.from_error(FailureKind.IMAGE_NOT_FOUND, error)
@@ -90,6 +104,11 @@ class RequestDispatcher:
                 return assert_result_type(request, (await images.share(request.image, on_progress)).summarize())
             case api.FetchImage():
                 return assert_result_type(request, (await images.fetch(request, on_progress)).summarize())
+            case api.ExportImage():
+                await self._layouts.export_image(request)
+                return assert_result_type(request, Done())
+            case api.ImportImage():
+                return assert_result_type(request, (await self._layouts.import_image(request)).summarize())
             case api.BeginUpload():
                 return assert_result_type(request, api.MissingLayers(*await self._uploads.begin(request)))
             case api.WriteUpload():

@@ -48,7 +48,7 @@ class FailureKind(Enum):
     UNKNOWN_TOKEN = "unknown-token"
     """The source node does not know the transfer token, usually because it has not received the leader's send request yet."""
     PAUSE_TOO_LONG = "pause-too-long"
-    """A replication round was abandoned, and a retry would pause the containers for too long again."""
+    """A snapshot was abandoned, and a retry would pause the containers for too long again."""
 
 
 @frozen
@@ -166,6 +166,29 @@ class FetchImage(TransferRequest[ImageSummary]):
     """
     names: tuple[SharedName, ...] = ()
     """The names under which the image was shared. This node reports them too, so they outlive the original holder."""
+
+
+@frozen
+class ExportImage(TransferRequest[Done]):
+    """Write a shared image to a directory as an OCI image layout, replacing whatever the directory contains."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    digest: str
+    directory: str
+    """The directory, which must be on the file system of the layer cache."""
+    names: tuple[SharedName, ...] = ()
+    """Names to record in addition to those that this node knows."""
+
+
+@frozen
+class ImportImage(TransferRequest[ImageSummary]):
+    """Import the image that `ExportImage` wrote to a directory, and make it available to other nodes."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    digest: str
+    directory: str
 
 
 @frozen
@@ -378,10 +401,215 @@ class QuarantineVolume(TransferRequest[VolumeQuarantined]):
     """The token of the generation whose data is quarantined. If empty, only data without a marker is quarantined."""
 
 
+# --- snapshots for backups and exports -------------------------------------------------------------------------------
+@frozen
+class SnapshotHeld:
+    """The data of a group of volumes at one point in time."""
+
+    directories: dict[str, str]
+    """The absolute path of each volume's data. All have the same parent, and each ends in the name of its volume."""
+    age_s: float
+    """Seconds since the snapshot was taken."""
+    paused_s: float = 0.0
+    verified_parent: str = ""
+    """For a replica, the `verified_parent` argument to pass to `Restic.back_up`."""
+
+
+@frozen
+class SnapshotProgress:
+    """The number of bytes that a snapshot has copied, and an estimate of the total. Both are 0 if they are unknown."""
+
+    done_bytes: int = 0
+    total_bytes: int = 0
+
+
+@frozen
+class UpdateBackupSnapshot(TransferRequest[SnapshotHeld]):
+    """On the primary node, update the local copy that backups upload. It stays unchanged until the next such request."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True  # it would otherwise pause the containers needlessly
+
+    volumes: tuple[str, ...]
+    generations: dict[str, Generation | None] = field(factory=dict)
+    """The expected generation of each volume: this node must hold that generation's primary directory."""
+
+
+@frozen
+class HoldSnapshot(TransferRequest[SnapshotHeld]):
+    """On the primary node, take a private snapshot. It lasts until `ReleaseSnapshot`, or until the process exits."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    hold_id: str
+    """A unique ID of letters, digits and hyphens."""
+    volumes: tuple[str, ...]
+    generations: dict[str, Generation | None] = field(factory=dict)
+
+
+@frozen
+class ReleaseSnapshot(TransferRequest[Done]):
+    """Delete the snapshot of a `HoldSnapshot`, if it exists."""
+
+    hold_id: str
+    volumes: tuple[str, ...]
+
+
+@frozen
+class GetSnapshotProgress(TransferRequest[SnapshotProgress]):
+    """Return the progress of the running `UpdateBackupSnapshot` or `HoldSnapshot` for these volumes."""
+
+    volumes: tuple[str, ...]
+
+
+@frozen
+class LinkReplicas(TransferRequest[SnapshotHeld]):
+    """Hard-link one replica of each volume for an upload. The links last until `UnlinkReplicas`."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    volumes: tuple[str, ...]
+    replica: str
+    """The ID of the replicas' snapshot."""
+    generations: dict[str, Generation | None]
+    repository: str
+    """The address of the restic repository that receives the upload."""
+
+
+@frozen
+class UnlinkReplicas(TransferRequest[Done]):
+    """Delete the links of a `LinkReplicas`, if they exist."""
+
+    volumes: tuple[str, ...]
+    repository: str
+    uploaded_as: str = ""
+    """The ID of the restic snapshot. Empty if the upload has failed."""
+
+
+@frozen
+class DeleteUnneededSnapshots(TransferRequest[Done]):
+    """Delete all snapshots except those that are held, and those of the listed volumes."""
+
+    kept: tuple[str, ...]
+    """The volumes whose local copy makes the next backup incremental."""
+    uploading: tuple[str, ...]
+    """The volumes with a running backup."""
+
+
+# --- archives of volumes -------------------------------------------------------------------------------------------
+@frozen
+class VolumePath:
+    """A path in a volume's primary directory. A request for it fails while a container uses the volume."""
+
+    volume: str
+    generation: Generation | None = None
+    """The generation that the directory must have."""
+    parts: tuple[str, ...] = ()
+    """The components of the path below the volume's root."""
+
+
+@frozen
+class VolumePathStat:
+    """The result of `StatVolumePath`."""
+
+    exists: bool
+    is_directory: bool = False
+    link: str = ""
+    """The target of a symbolic link."""
+
+
+@frozen
+class ArchiveBatch:
+    """The next chunks of an archive, and the warnings since the previous batch. No chunks means the end."""
+
+    chunks: tuple[bytes, ...] = field(repr=False)
+    warnings: tuple[str, ...] = ()
+
+
+@frozen
+class StatVolumePath(TransferRequest[VolumePathStat]):
+    """Look up a path in a volume, without following symbolic links."""
+
+    path: VolumePath
+
+
+@frozen
+class OpenArchive(TransferRequest[Done]):
+    """Start a session that packs or unpacks one archive. It must be ended with `CloseArchive`, even after a failure."""
+
+    session_id: str
+
+
+@frozen
+class PackArchive(TransferRequest[Done]):
+    """Select the files that `ReadArchive` returns."""
+
+    session_id: str
+    path: VolumePath
+    snapshot_directory: str = ""
+    """The snapshot to read instead of the primary directory. The volume may then be in use."""
+    is_privileged: bool = False
+
+
+@frozen
+class ReadArchive(TransferRequest[ArchiveBatch]):
+    """Return the next chunks of the archive."""
+
+    session_id: str
+
+
+@frozen
+class UnpackArchive(TransferRequest[ArchiveBatch]):
+    """Unpack the data of concurrent `WriteArchive` requests into a new directory. The flags are those of `UnpackOptions`."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True  # the directory is about to be deleted
+
+    session_id: str
+    directory: str
+    is_exact: bool = True
+    keeps_owners: bool = True
+    is_privileged: bool = False
+
+
+@frozen
+class WriteArchive(TransferRequest[Done]):
+    """Pass data to `UnpackArchive`, waiting until it has room for more. Empty data marks the end."""
+
+    session_id: str
+    data: bytes = field(repr=False)
+
+
+@frozen
+class MergeArchive(TransferRequest[Done]):
+    """Move the unpacked files from `directory` into a directory of the volume."""
+
+    session_id: str
+    directory: str
+    path: VolumePath
+
+
+@frozen
+class CloseArchive(TransferRequest[Done]):
+    """End a session, and wait until none of its requests touches a file anymore."""
+
+    session_id: str
+
+
+ArchiveRequest: TypeAlias = (
+    StatVolumePath
+    | OpenArchive
+    | PackArchive
+    | ReadArchive
+    | UnpackArchive
+    | WriteArchive
+    | MergeArchive
+    | CloseArchive
+)
 ImageRequest: TypeAlias = (
     GetImageInventory
     | ShareImage
     | FetchImage
+    | ExportImage
+    | ImportImage
     | BeginUpload
     | WriteUpload
     | FinishUpload
@@ -396,7 +624,16 @@ ImageRequest: TypeAlias = (
 VolumeRequest: TypeAlias = (
     SendVolume | ReceiveVolume | CleanUpMove | SendSnapshot | ReceiveSnapshot | ActivateReplicas | QuarantineVolume
 )
-AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest
+SnapshotRequest: TypeAlias = (
+    UpdateBackupSnapshot
+    | HoldSnapshot
+    | ReleaseSnapshot
+    | GetSnapshotProgress
+    | LinkReplicas
+    | UnlinkReplicas
+    | DeleteUnneededSnapshots
+)
+AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest | SnapshotRequest | ArchiveRequest
 
 
 def assert_result_type(request: TransferRequest[R], result: R) -> R:

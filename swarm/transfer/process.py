@@ -42,14 +42,18 @@ from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import BlobExchange
 from swarm.transfer.images.catalog import ImageCatalog
 from swarm.transfer.images.image_transfer import ImageTransfer
+from swarm.transfer.images.layouts import ImageLayouts
 from swarm.transfer.images.registry import REGISTRY_HTTP_LIMITS, LoopbackRegistry, open_registry_listener
 from swarm.transfer.images.uploads import ImageUploads
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import PeerEndpoint
 from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, REGISTRY_FILE, is_disk_full
+from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.failover import FailoverHandler
 from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX, VolumeMigration
 from swarm.transfer.volumes.replication import REPLICATION_URL_PREFIX, VolumeReplication
+from swarm.transfer.volumes.snapshot_files import DiskSnapshotFiles
+from swarm.transfer.volumes.snapshots import VolumeSnapshots
 
 BLOB_TTL_S = 600.0
 """Seconds that a cached blob is kept after it was last read."""
@@ -150,8 +154,12 @@ async def main(engine_socket: str, directory: Path) -> None:
         )
         migration = VolumeMigration(engine, endpoint.dial)
         replication = VolumeReplication(engine, endpoint.dial, directory)
+        snapshots = VolumeSnapshots(EngineVolumes(engine), DiskSnapshotFiles(replication.capture), clock)
         uploads = ImageUploads(images, engine, blobs, catalog, clock)
-        dispatcher = RequestDispatcher(images, uploads, engine, port, migration, replication, FailoverHandler(engine))
+        layouts = ImageLayouts(images, blobs, catalog)
+        dispatcher = RequestDispatcher(
+            images, uploads, layouts, engine, port, migration, replication, FailoverHandler(engine), snapshots
+        )
 
         async def route_http_request(request: HttpRequest) -> HandlerResult:
             if request.path.startswith(REPLICATION_URL_PREFIX):
@@ -161,10 +169,11 @@ async def main(engine_socket: str, directory: Path) -> None:
             return await images.exchange.handle_http(request)
 
         def has_work() -> bool:
-            return images.has_work or uploads.has_work or migration.has_work or replication.has_work
+            return any(part.has_work for part in (images, uploads, migration, replication, snapshots))
 
         nursery.start_soon(HttpServer(registry.handle_http, REGISTRY_HTTP_LIMITS).serve, registry_listener)
         nursery.start_soon(replication.run)
+        nursery.start_soon(snapshots.delete_abandoned_holds)
         nursery.start_soon(endpoint.serve, route_http_request, peer_listeners)
         nursery.start_soon(_expire_blobs, blobs)
         await serve_daemon(open_process_channel(stream), endpoint, dispatcher, has_work)

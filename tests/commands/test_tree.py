@@ -73,7 +73,7 @@ def test_commands_that_print_objects_accept_format_and_quiet(path: str) -> None:
         return  # it prints only the IDs of the removed tasks
     if path in ("swarm context use", "swarm context rm"):
         return  # these affect only later commands and change no cluster object
-    if path.split()[1] not in silent and path != "swarm config cat":
+    if path.split()[1] not in silent and path not in ("swarm config cat", "swarm volume export"):
         assert "--format" in options
     if path.split()[1] not in silent and path.split()[-1] not in (
         "logs",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -107,7 +108,7 @@ class Lab:
     def start(self, name: str, executor: str = "auto") -> None:
         """Start a node's daemon and wait until it is ready. A node that ran before keeps its state."""
         machine, directory = self.on[name], self.cluster.directory / name
-        options, environment = ["--state-dir", str(directory), "--detach"], {"DOCKER_HOST": machine.engine.address}
+        options, environment = ["--state-dir", str(directory), "--detach"], {}
         arguments = ["up"]
         if name not in self.cluster.names:
             options += ["--listen", f"{machine.address}:4242", "--hostname", name, "--executor", executor]
@@ -116,11 +117,27 @@ class Lab:
                 role = "manager" if name in NODES else "worker"
                 environment["SWARM_TOKEN"] = self.run("token", role, "-q").strip()
             self.cluster.names.append(name)
-        command = [*self._rooms[name], *machine.inside, *self.cluster.build_command(*arguments, *options)]
-        done = subprocess.run(
-            command, env={**os.environ, **environment}, capture_output=True, text=True, timeout=READY_S
-        )
+        self.run_on_host(name, *arguments, *options, environment=environment)
+
+    def run_on_host(self, name: str, *arguments: str, environment: Mapping[str, str]) -> str:
+        """Run `swarm ARGUMENTS` in the namespaces of a host, which a daemon that it starts inherits. Return its output."""
+        machine = self.on[name]
+        command = [*self._rooms[name], *machine.inside, *self.cluster.build_command(*arguments)]
+        variables = {**os.environ, "DOCKER_HOST": machine.engine.address, **environment}
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=READY_S)
         assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    def destroy(self, *names: str) -> None:
+        """Disconnect hosts, kill their daemons, and delete their containers, images, volumes and state directories."""
+        for name in names:
+            self.cut(name)
+            self.cluster.kill(name)
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(Machine.close, [self.on[name] for name in names]))
+        for name in names:
+            shutil.rmtree(self.on[name].directory)
+            shutil.rmtree(self.cluster.directory / name)
 
     def restart_all(self) -> None:
         """Start all daemons after they have been stopped. They start together, because none is ready without a quorum."""
@@ -238,16 +255,22 @@ def private_sockets(machine: Machine) -> Iterator[tuple[str, ...]]:
 
 @contextmanager
 def lab(
-    build: Callable[[Any], str] | None = None, executor: str = "auto", names: Sequence[str] = NODES
+    build: Callable[[Any], str] | None = None,
+    executor: str = "auto",
+    names: Sequence[str] = NODES,
+    spares: Sequence[str] = (),
 ) -> Iterator[Lab]:
-    """Start a lab cluster. If `build` is given, each node gets an engine, and `build` creates the required images in it."""
+    """Start a lab cluster. If `build` is given, each node gets an engine, and `build` creates the required images in it.
+
+    `spares` names further hosts on the same link, on which nothing is started.
+    """
     with (
-        create_lan(len(names)) as (client, machines),
+        create_lan(len(names) + len(spares)) as (client, machines),
         ExitStack() as tunnels,  # torn down after the daemons, which would otherwise recreate the tunnels
         local_cluster() as cluster,
         ExitStack() as stack,
     ):
-        on = dict(zip(names, machines, strict=True))
+        on = dict(zip([*names, *spares], machines, strict=True))
         rooms = {name: tunnels.enter_context(private_sockets(machine)) for name, machine in on.items()}
         made = Lab(cluster, client, on, stack, rooms)
 

@@ -46,7 +46,7 @@ class Operator:
         wait_until(lambda: log.exists() and len(log.read_text().split()) == starts, f"start {starts} on {node}")
 
 
-def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
+def test_move_prune_and_promote(image_builder: Callable[[Any], str], tmp_path: Path) -> None:
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
         spread = MultiHostCluster(cluster, {"m": one, "w": other})
         operator = Operator(spread)
@@ -55,6 +55,14 @@ def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
                    "--no-resolve-image", "--", "sh", "-c", PROGRAM)  # fmt: skip
         spread.start("w", "join", f"{one.address}:4242", token=spread.run("token", "worker", "-q").strip())
         operator.wait_for_task("m", 1)
+
+        # An export of the running service becomes a volume on the other node, and `cp` reads and writes that volume.
+        operator.run(f"volume export data -o {tmp_path}/data.tar")
+        assert "restarts db" in operator.run(f"volume import data {tmp_path}/data.tar", code=2)
+        assert "spare was imported on w" in operator.run(f"volume import spare {tmp_path}/data.tar --node w")
+        operator.run(f"cp {tmp_path}/data.tar volume/spare:/renamed")
+        operator.run(f"cp volume/spare:/ {tmp_path}")
+        assert sorted(path.name for path in (tmp_path / "spare").iterdir()) == ["log", "renamed"]
 
         # A move leaves behind a superseded directory whose data is included in the new primary.
         assert "data is on w" in operator.run("volume move data w")

@@ -102,7 +102,7 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
         assert (after.desired, after.status) == (before.desired, before.status), "a release only requests prefetches"
     elif author in ORCHESTRATORS and state is TaskState.REJECTED and before.status.state is TaskState.NEW:
         assert not after.is_live, "only the record of a failed prefetch is rejected by its orchestrator"
-    elif author in (*ORCHESTRATORS, "moves", "volumes", "drivers", "one-off"):  # which stop tasks for their volumes
+    elif author in (*ORCHESTRATORS, "moves", "volumes", "volume-restores", "drivers", "one-off"):  # these stop tasks
         assert after.status == before.status and after.node_id == before.node_id, f"{author} reported"
     elif author:
         assert after.desired is before.desired, f"{author} wished"

@@ -23,9 +23,12 @@ from swarm.commands.cluster import rebalance
 from swarm.commands.diagnostics import drill
 from swarm.commands.docker import import_services
 from swarm.commands.images import images
-from swarm.commands.local import log, replay
+from swarm.commands.local import log, recover, replay
 from swarm.commands.stacks import stack
+from swarm.commands.volumes import archives
 from swarm.executors.docker.connection.engine import Engine
+from swarm.model.backups.operations import BackupOperation, OperationPhase
+from swarm.model.backups.recovery import RecoveryItem, RecoveryState
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
@@ -53,6 +56,14 @@ alert rm x
 alert status
 alert test
 audit
+backup-target add x /backups
+backup-target backup x
+backup-target check x
+backup-target inspect x
+backup-target ls
+backup-target rm x
+backup-target scan x
+backup-target update x --read-only
 ca rotate --detach
 ca show
 cert ls
@@ -99,6 +110,7 @@ node rotate-key x
 node update x --label-add a=b
 rebalance
 rebalance --plan
+recover /backups --state-dir x
 registry login registry.example --username x --refresh-command true
 registry logout registry.example
 registry ls
@@ -152,13 +164,19 @@ user token x
 user ls
 user rm x
 user update x --role admin
+volume backup x
+volume backup x --detach
+volume backups x
 volume create x --driver x
 volume create x --home x
+volume import x file --detach
 volume inspect x
 volume ls
 volume move x x --detach
 volume promote x x --empty --yes --detach
 volume prune x --yes --detach
+volume restore x --cancel
+volume restore x --yes
 volume rm x
 volume update x --availability drain
 volume update x --copies 1
@@ -172,6 +190,7 @@ what-if lose x
 _IN_STACK = {(ServiceSpec, "labels"): {STACK_LABEL: NAME}}
 _PLAIN_SERVICE = SimpleNamespace(service=Service(NAME, ServiceSpec(NAME, TaskSpec(ContainerSpec(NAME)))))
 VALUES: dict[str, dict[Any, Any]] = {
+    "backup-target": {(BackupOperation, "phase"): OperationPhase.DONE},
     "doctor": {(ExaminationProgress, "is_done"): True},
     "drill": {(DrillReport, "is_over"): True},
     "rebalance": {StartTaskMove: [..., None]},
@@ -182,8 +201,11 @@ VALUES: dict[str, dict[Any, Any]] = {
         (Service, "spec"): ServiceSpec("x_x", TaskSpec(ContainerSpec("x")), labels={STACK_LABEL: NAME}),
     },
     "svc runs": {(ServiceSpec, "mode"): ReplicatedJob()},
+    "recover": {(RecoveryItem, "state"): RecoveryState.RESTORED},
     "svc scale": {(ServiceSpec, "mode"): Replicated()},
     "svc update": {GetService: [_PLAIN_SERVICE]},
+    "volume backup": {(BackupOperation, "phase"): OperationPhase.DONE},
+    "volume restore": {(BackupOperation, "phase"): OperationPhase.DONE, (BackupOperation, "is_confirmed"): True},
     "what-if deploy": {(DeployResult, "problems"): ()},
 }
 """Values that a command needs in order to print its result, keyed by the start of its command line."""
@@ -214,10 +236,12 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         (import_services.SourceSwarm, "read", lambda _: None),
         (import_services, "convert_services", lambda _: []),
         (import_services._Importer, "run", lambda *_: [sample(import_services.ImportResult)]),
+        (archives, "_upload", lambda *_, **__: None),
         (drill, "_list_port_probes", lambda *_: [port]),
         (drill.MonitoredPort, "try_request", lambda _: True),
         (drill, "sleep_blocking", lambda _: None),
         (rebalance, "_wait_for_move", lambda *_: None),
+        (recover, "_is_resumable", lambda *_: True),
         (stack, "wait_for_service", lambda *_, **__: None),
     ]
     for owner, name, replacement in replacements:

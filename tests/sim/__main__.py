@@ -83,7 +83,7 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
         "--story",
         choices=(GENERAL, VOLUMES),
         default=GENERAL,
-        help="general (default), or volumes: dense and cheap stories about local volumes, with fixed features",
+        help="general (default), or volumes: cheap stories about local volumes, where only volume-backups is optional",
     )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(

@@ -26,8 +26,9 @@ from attrs import define, field
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.sim.storm.features.catalog import NONE, select_features
+from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.storm import Storm
-from tests.sim.storm.volume_storm import VolumeStorm
+from tests.sim.storm.volume_storm import VolumeStorm, select_volume_features
 
 GENERAL, VOLUMES = "general", "volumes"
 """The kinds of random scenarios."""
@@ -66,7 +67,9 @@ class Setting:
         if self.idle:
             story = self.rest
         if story is None and self.story == VOLUMES:
-            story = VolumeStorm(self.managers, self.workers, self.minutes)
+            story = VolumeStorm(
+                self.managers, self.workers, self.minutes, features=select_volume_features(self.features, seed)
+            )
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
@@ -95,7 +98,9 @@ class Setting:
         elif self.story == GENERAL:
             command += f" --features {','.join(select_features(self.features, seed)) or NONE}"
         else:
-            command += f" --story {self.story}"
+            # The story's only optional feature.
+            has_backups = VolumeBackups.name in select_features(self.features, seed)
+            command += f" --story {self.story} --features {VolumeBackups.name if has_backups else NONE}"
         command += " --brief" if self.is_brief else ""
         return command if self.level == WireLevel.FRAMES.value else f"{command} --level {self.level}"
 

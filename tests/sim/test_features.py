@@ -28,6 +28,8 @@ from tests.sim.storm.storm import Storm
 
 WRITES: Final = frozenset("""
     alerts.add_webhook alerts.remove_webhooks
+    backups.add_target backups.back_up_volume backups.remove_target backups.set_policy backups.start_operations
+    backups.update_target restores.cancel restores.confirm restores.start
     certificates.remove certificates.renew certificates.set
     ca.join control.cluster.update control.node.fence control.node.remove control.node.rotate_keys control.node.update
     control.run.start control.service.create control.service.remove control.service.rollback control.service.update
@@ -43,6 +45,7 @@ WRITES: Final = frozenset("""
 """Requests that can change the cluster or a machine, at least with some arguments."""
 READS: Final = frozenset("""
     alerts.list alerts.list_webhooks alerts.test_webhooks
+    backups.follow_operation backups.list backups.list_targets control.recovery.get restores.get
     certificates.list
     ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
@@ -57,7 +60,9 @@ NOT_COMMANDS: Final[Mapping[str, str]] = {
     "ca.renew_expired": "only daemons send it; it is open to all because their certificate has expired",
     "docker.connect": "it opens a tunnel to the Docker API, which sends the requests above",
 }
-SUBSETS: Final = (ALL, "volumes,copies", "images,schedules,fencing", "users,releases")
+SUBSETS: Final = (
+    ALL, "volumes,copies", "images,schedules,fencing", "users,releases", "volume-backups", "alerts,certificates,one-off",
+)  # fmt: skip
 """The feature sets that the seeds cycle through. A small subset reaches its rare commands sooner."""
 SEEDS: Final = [str(number) for number in range(1, 41)]
 """The seeds to run. The test stops once all writes were sent; the rest are a margin, since any product change alters

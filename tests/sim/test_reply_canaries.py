@@ -15,6 +15,7 @@ from swarm.actors.control.user_permissions import PERMISSION_RULES
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.executors.exec import ExecSpec
+from swarm.model.backups.targets import TargetConnection
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import STACK_LABEL
@@ -42,6 +43,8 @@ from swarm.testing.world import World
 from swarm.wire.codec import encode_reply, get_declaration
 from swarm.wire.messages import (
     alerts,
+    backup_jobs,
+    backups,
     certificates,
     control,
     cron_runs,
@@ -64,6 +67,7 @@ from swarm.wire.messages import (
     traffic,
     usage,
     users,
+    volume_restores,
     volumes,
     what_if,
 )
@@ -82,6 +86,9 @@ CANARIES = {"bank_canary_key", "bank_canary_old", "bank_canary_csi", "bank_canar
 BANK_KEY = FileReference(SECRET, "bank_canary_key")
 SHARE = {"type": "cifs", "device": "//nas/x", "o": "addr=nas"}
 STREAM_S = 20.0
+TARGET_SECRETS = {"AWS_ACCESS_KEY_ID": "canary-access-key", "AWS_SECRET_ACCESS_KEY": "canary-secret-key"}
+TARGET_PASSWORD = "canary-of-the-target"
+"""Not even an admin may receive these."""
 
 
 def make_spec(name: str, *files: FileReference, mounts: tuple[Mount, ...] = ()) -> ServiceSpec:
@@ -138,6 +145,8 @@ async def plant_canaries(world: World) -> None:
         await ask_as_admin(world, secrets.CreateFile(SECRET, name, b"username=u\npassword=p"))
     await ask_as_admin(world, secrets.CreateFile(CONFIG, "shop_conf", b"one"))
     await ask_as_admin(world, networks.CreateNetwork("bank_net"))
+    connection = TargetConnection("s3:https://s3.example/bucket", TARGET_SECRETS)
+    await ask_as_admin(world, backups.AddBackupTarget("offsite", connection, TARGET_PASSWORD))
     disk = CsiVolumeSpec(
         "bank_disk", "disk", secrets={"key": "bank_canary_csi"}, mount_options=("password=canary-password",)
     )
@@ -180,6 +189,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
     yield from (images.LookUpImage("bank-web", "bank_web"), users.CreateAccessToken("viewer", 3600))
     yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
+    yield backups.ListBackupTargets()
     yield alerts.ListAlerts(includes_resolved=True)
     yield from (certificates.ListCertificates(), traffic.GetTraffic(), traffic.GetAccessLog(10))
     yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
@@ -202,6 +212,10 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield from (cron_runs.StartJobRun("shop_job"), exec.RunExec("shop_web", ExecSpec(("true",)), "session"))
     yield from (networks.CreateNetwork("shop_net"), networks.RemoveNetworks(("shop_net",)))
     yield volumes.SetVolumeReplication("shop_data", 1, may_create=True)
+    yield from (backups.SetBackupPolicy("shop_data", "offsite"), backups.BackUpVolume("shop_data"))
+    yield from (backups.ListVolumeBackups("shop_data"), backup_jobs.FollowBackupOperation("unknown"))
+    yield from (volume_restores.RestoreVolume("shop_data"), volume_restores.InspectRestore("unknown"))
+    yield from (volume_restores.ConfirmRestore("shop_data", "unknown"), volume_restores.CancelRestore("shop_data"))
     yield csi_volumes.CreateCsiVolume(CsiVolumeSpec("shop_disk", "disk"))
     yield csi_volumes.UpdateCsiVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)
@@ -248,6 +262,7 @@ def test_no_reply_contains_a_canary(access: UserRole) -> None:
             "manager token": cluster.tokens.manager.encode(),
         }
         canaries = {canary: canary.encode() for canary in CANARIES} | ({} if access is UserRole.ADMIN else keys)
+        canaries |= {secret: secret.encode() for secret in (*TARGET_SECRETS.values(), TARGET_PASSWORD)}
         async with log_in(world, access) as link:
             visible = (await link.ref("control").ask(control.GetService("shop_web"), timeout_s=30)).service.spec
             for messages in (list_reads(world), list_writes(world, visible)):

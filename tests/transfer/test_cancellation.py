@@ -57,7 +57,7 @@ async def test_canceled_request_finishes_before_next_one_starts(first: str, seco
     """
     work, daemon, nothing = BlockingWorker(), TransferProcess("", tmp_path), cast("Any", None)
     workers = cast("Any", SimpleNamespace(receive=work, activate_replicas=work))
-    orders = RequestDispatcher(nothing, nothing, nothing, 0, workers, workers, workers)
+    orders = RequestDispatcher(nothing, nothing, nothing, nothing, 0, workers, workers, workers, nothing)
     ours, theirs = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in socket.socketpair())
     daemon._channel, found = open_daemon_channel(ours), list[object]()
 

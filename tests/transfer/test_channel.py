@@ -7,7 +7,7 @@ from typing import Any, get_args
 
 import pytest
 import trio
-from trio.testing import memory_stream_pair
+from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
@@ -26,6 +26,8 @@ EXCHANGES: list[tuple[Any, object]] = [
         api.BeginUpload("u", "app:1", "sha256:a", ("sha256:b",), Platform("arm64", "linux"), ("sha256:c",)),
         api.MissingLayers(("sha256:b",)),
     ),
+    (api.ExportImage("sha256:a", "/state/image", (SharedName("app:1", 5.0, True, "anna"),)), api.Done()),
+    (api.ImportImage("sha256:a", "/state/image"), IMAGE),
     (api.WriteUpload("u", "sha256:b", b"\x00\xff", True), api.Done()),
     (api.FinishUpload("u", b"{}"), IMAGE),
     (api.AbortUpload("u"), api.Done()),
@@ -43,6 +45,21 @@ EXCHANGES: list[tuple[Any, object]] = [
     (api.ReceiveSnapshot(("data",), "t", "w1:1", "m1", {"data": GENERATION}), api.ReplicaReceived(0.5, 0.1)),
     (api.ActivateReplicas(("data",), "m1", "2026-12-24", ("three",)), api.Done()),
     (api.QuarantineVolume("data", "data.lost", "two"), api.VolumeQuarantined("data.lost-2")),
+    (api.UpdateBackupSnapshot(("data",), {"data": GENERATION}), api.SnapshotHeld({"data": "/s/data"}, 0.5, 0.1)),
+    (api.HoldSnapshot("e1", ("data",), {"data": None}), api.SnapshotHeld({"data": "/s/data"}, 0.5)),
+    (api.StatVolumePath(api.VolumePath("data", GENERATION, ("a", "b"))), api.VolumePathStat(True, False, "c")),
+    (api.OpenArchive("e1"), api.Done()),
+    (api.PackArchive("e1", api.VolumePath("data"), "/s/data", True), api.Done()),
+    (api.ReadArchive("e1"), api.ArchiveBatch((b"\xff", b"\0"), ("skipped",))),
+    (api.UnpackArchive("e1", "/s/data", False, False, True), api.ArchiveBatch(())),
+    (api.WriteArchive("e1", b"\xff"), api.Done()),
+    (api.MergeArchive("e1", "/s/data", api.VolumePath("data")), api.Done()),
+    (api.CloseArchive("e1"), api.Done()),
+    (api.ReleaseSnapshot("e1", ("data",)), api.Done()),
+    (api.GetSnapshotProgress(("data",)), api.SnapshotProgress(1, 5 << 32)),
+    (api.LinkReplicas(("data",), "m1", {"data": GENERATION}, "/r"), api.SnapshotHeld({}, 0.5, 0.0, "0a1b2c3d")),
+    (api.UnlinkReplicas(("data",), "/r", "0a1b2c3d"), api.Done()),
+    (api.DeleteUnneededSnapshots(("data",), ("log",)), api.Done()),
 ]
 
 
@@ -85,3 +102,22 @@ async def test_control_frames_round_trip() -> None:
     failure = api.Failure(api.FailureKind.TEMPORARY, "cannot read caf\udce9")  # a file name that is not UTF-8
     to_daemon = [frames.ProgressFrame(3, "fetching"), frames.FailureFrame(3, failure), frames.IdleFrame()]
     assert await pass_through(to_daemon, to_process=False) == to_daemon
+
+
+async def test_sender_that_is_canceled_inside_a_large_frame_does_not_corrupt_the_channel() -> None:
+    near, far = map(trio.SocketStream, trio.socket.socketpair())
+    sent = [frames.RequestFrame(1, api.WriteArchive("e1", bytes(1 << 20))), frames.CancelFrame(1)]
+    async with near, far, trio.open_nursery() as nursery:
+        sender = frames.open_daemon_channel(near)
+        async with trio.open_nursery() as canceled:
+            canceled.start_soon(sender.send, sent[0])
+            await wait_all_tasks_blocked()  # the socket's buffer is full
+            canceled.cancel_scope.cancel()
+
+        async def send_next() -> None:
+            await sender.send(sent[1])
+            await near.send_eof()
+
+        nursery.start_soon(send_next)
+        async with aclosing(frames.open_process_channel(far).receive_frames()) as received:
+            assert [frame async for frame in received] == sent

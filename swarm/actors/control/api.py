@@ -28,6 +28,7 @@ from swarm.actors.control.streams.event_watch import follow_events
 from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.control.user_replies import restore_hidden_fields
+from swarm.actors.control.volume_imports_api import VolumeImportsApi
 from swarm.actors.control.volumes_api import VolumesApi
 from swarm.actors.control.what_if import WhatIfApi
 from swarm.actors.render_fallback import render_or_fall_back
@@ -39,6 +40,7 @@ from swarm.model.objects import ExecRecord, Network, Revision, Service, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole
+from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
 from swarm.plan.ownership import resolve_user
 from swarm.plan.progress.counts import is_failing_repeatedly
 from swarm.plan.progress.reports import ServiceProgress
@@ -111,7 +113,17 @@ def prepare_requested_spec(
     ) and not get_registry_auth(restored) else warnings
 
 
-class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesApi):
+def _prepare_revision_reply(
+    before: StoreView, id: str, warnings: tuple[str, ...]
+) -> ReplyBuilder[api.ServiceWriteResult]:
+    """Return the reply builder for an update or a rollback. It adds a warning for each volume whose backups have ended."""
+    covered = list_covered_volumes(before, find_service(before, id))
+    return lambda after: api.ServiceWriteResult(
+        find_service(after, id), (*warnings, *warn_about_ended_backups(after, covered))
+    )
+
+
+class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesApi, VolumeImportsApi):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
@@ -160,7 +172,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
                 view, request.id, request.version, spec, self._get_author(turn), self._clock.now(), request.message
             )
             group = (*build_version_guards(view, request.spec), *group)
-            return group, lambda after: api.ServiceWriteResult(find_service(after, request.id), warnings)
+            return group, _prepare_revision_reply(view, request.id, warnings)
 
         if request.plan_only:
             self._handle_dry_run(turn, request)
@@ -189,6 +201,8 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
             # The transaction is never committed. It is built only so that a dry run fails wherever the real write would.
             authorize_changes(view, group, self._get_author(turn))
             slices = preview_service_change(view.dump(), view.version, spec, now, self._manager.entropy)
+            if former is not None and (covered := list_covered_volumes(view, former)):
+                warnings += (*await run_in_slices(preview_ended_backups(view.dump(), view.version, group, covered)),)
             return views.build_dry_run_reply(service, warnings, await run_in_slices(slices))
 
         self.answer_in_job(turn, build_reply)
@@ -202,7 +216,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
             )
             spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
             warnings = (*warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
-            return group, lambda after: api.ServiceWriteResult(find_service(after, id), warnings)
+            return group, _prepare_revision_reply(view, id, warnings)
 
         self._serve_write(turn, decide)
 

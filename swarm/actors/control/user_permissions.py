@@ -30,15 +30,18 @@ from swarm.model.access.field_rules import (
 )
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.table import LABELS_RULE, SPEC_FIELD_RULES
+from swarm.model.backups.policy import Retention
 from swarm.model.one_off import OneOffSpec
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
-from swarm.model.stacks import ExternalObject, StackDeclaration, StackFile, VolumeCopies
+from swarm.model.stacks import ExternalObject, StackDeclaration, StackFile, VolumeBackup, VolumeCopies
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import User, UserRole
+from swarm.model.volumes.archives import VolumeArchiveSpec
+from swarm.plan.access.backups import require_own_group, require_own_operation
 from swarm.plan.access.requirements import (
     build_access_context,
     drop_permitted_requirements,
@@ -57,10 +60,13 @@ from swarm.plan.requests.refusals import (
     require_name_ownership,
     require_stack_ownership,
 )
+from swarm.plan.requests.volume_archives import authorize_archive
 from swarm.plan.user_logins import is_login_revoked
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     alerts,
+    backup_jobs,
+    backups,
     certificates,
     control,
     cron_runs,
@@ -84,6 +90,7 @@ from swarm.wire.messages import (
     tokens,
     traffic,
     usage,
+    volume_restores,
     volumes,
     what_if,
 )
@@ -145,7 +152,7 @@ REQUEST_ALLOW_LIST = AllowList({
     stacks.UploadStackFragment: {"declaration": _DECLARATION_RULE, "upload": UNRESTRICTED_RULE},
     **{
         cls: dict.fromkeys(fields_dict(cls), _DECLARATION_RULE)
-        for cls in (StackDeclaration, StackFile, NetworkSpec, VolumeCopies, ExternalObject)
+        for cls in (StackDeclaration, StackFile, NetworkSpec, VolumeCopies, VolumeBackup, ExternalObject)
     },
     stacks.RollbackStack: allow_fields("name to_release plan_only message timeout_s"),
     stacks.RemoveStack: allow_fields("name keeps_history"),
@@ -161,6 +168,7 @@ REQUEST_ALLOW_LIST = AllowList({
     OneOffSpec: allow_fields("command has_terminal has_input user dir env entrypoint rows columns slot"),
     one_off.RemoveOneOffTask: allow_fields("who"),
     FileCopySpec: allow_fields("path is_written keeps_owners"),
+    VolumeArchiveSpec: allow_fields("action path keeps_owners node is_confirmed"),
     exec.FindFile: allow_fields("path"),
     exec.PortConnection: allow_fields("port is_check"),
     exec.EngineConnection: {},
@@ -180,6 +188,18 @@ REQUEST_ALLOW_LIST = AllowList({
     networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
     volumes.SetVolumeReplication: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("count every_s on_loss may_create max_age_s")},
     volumes.RemoveVolumes: {"names": _VOLUME_OWNERSHIP_RULE, "force": UNRESTRICTED_RULE},
+    # `plan/requests/authorization.py` checks the policy that results.
+    backups.SetBackupPolicy: {"name": _VOLUME_OWNERSHIP_RULE, "keep": NESTED_FIELDS_RULE,
+                              **allow_fields("target schedule may_create")},
+    Retention: allow_fields("last hourly daily weekly monthly yearly"),
+    backups.BackUpVolume: {"name": _VOLUME_OWNERSHIP_RULE},
+    backups.ListVolumeBackups: {"name": _VOLUME_OWNERSHIP_RULE},
+    backup_jobs.FollowBackupOperation: allow_fields("operation_id"),
+    # `plan/requests/volume_restores.py` checks the selected backup, its destinations, `node` and `operation_id`.
+    volume_restores.RestoreVolume: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("at snapshot new_name node is_confirmed")},
+    volume_restores.InspectRestore: allow_fields("operation_id"),
+    volume_restores.ConfirmRestore: {"name": _VOLUME_OWNERSHIP_RULE, "operation_id": UNRESTRICTED_RULE},
+    volume_restores.CancelRestore: {"name": _VOLUME_OWNERSHIP_RULE, "operation_id": UNRESTRICTED_RULE},
     csi_volumes.CreateCsiVolume: {"spec": NESTED_FIELDS_RULE},
     csi_volumes.UpdateCsiVolume: {"name": _VOLUME_OWNERSHIP_RULE, "availability": UNRESTRICTED_RULE},
     secrets.CreateFile: {"name": _FILE_OWNERSHIP_RULE, "labels": LABELS_RULE, "driver": _SECRET_DRIVER_RULE,
@@ -263,10 +283,21 @@ def _check_image_owner(view: StoreView, user: User, message: images.SpreadImage)
         raise SwarmError(ErrorCode.DENIED, text)
 
 
+def _check_backup_group(view: StoreView, user: User, message: backups.BackUpVolume) -> None:
+    require_own_group(view, user, message.name, "back up")
+
+
+def _check_operation_owner(view: StoreView, user: User, message: backup_jobs.FollowBackupOperation) -> None:
+    require_own_operation(view, user, message.operation_id)
+
+
 def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     """Check that the user may run exec processes in the service. Every revision that still has running tasks is
     checked, since an old task may have more privileges than the current spec.
     """
+    if isinstance(operation := getattr(message, "wanted", None), VolumeArchiveSpec):
+        authorize_archive(view, user, message.who, operation.action, operation.node)
+        return
     try:
         service = find_service(view, message.who)
     except SwarmError:
@@ -324,6 +355,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     volumes.ListVolumes: _VIEWER_RULE,
     volumes.InspectVolume: _VIEWER_RULE,
     volumes.ListVolumeDirectories: _VIEWER_RULE,
+    backups.ListBackupTargets: _VIEWER_RULE,
     roots.GetRoot: _VIEWER_RULE,
     routes.ListRoutes: _VIEWER_RULE,
     routes.WatchRoutes: _VIEWER_RULE,
@@ -358,6 +390,14 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     csi_volumes.CreateCsiVolume: _DEPLOYER_RULE,
     csi_volumes.UpdateCsiVolume: _DEPLOYER_RULE,
     volumes.RemoveVolumes: _DEPLOYER_RULE,
+    backups.SetBackupPolicy: _DEPLOYER_RULE,
+    backups.BackUpVolume: PermissionRule(UserRole.DEPLOYER, _check_backup_group),
+    backups.ListVolumeBackups: _DEPLOYER_RULE,
+    backup_jobs.FollowBackupOperation: PermissionRule(UserRole.DEPLOYER, _check_operation_owner),
+    volume_restores.RestoreVolume: _DEPLOYER_RULE,
+    volume_restores.InspectRestore: _DEPLOYER_RULE,
+    volume_restores.ConfirmRestore: _DEPLOYER_RULE,
+    volume_restores.CancelRestore: _DEPLOYER_RULE,
     secrets.CreateFile: _DEPLOYER_RULE,
     secrets.UpdateFile: PermissionRule(UserRole.DEPLOYER, _check_file_update),
     secrets.RemoveFiles: _DEPLOYER_RULE,
@@ -365,10 +405,11 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
 _ADMIN_RULE = PermissionRule(UserRole.ADMIN)
 CREDENTIAL_REQUESTS = frozenset({
     RenewLogin, CreateAccessToken, WriteUser, control.GetToken, tokens.CreateToken, locks.GetUnlockKey,
-    control.TakeBackup, roots.RotateRoot,
+    control.TakeBackup, roots.RotateRoot, backups.AddBackupTarget, backups.UpdateBackupTarget,
 })  # fmt: skip
 """The requests that issue or reveal a credential. An access token may not send them, whatever its user's role, because
-that credential would outlive the token.
+that credential would outlive the token. Adding or changing a backup target is included, because a target receives the
+cluster's keys.
 """
 
 
@@ -392,7 +433,7 @@ def authorize_message(view: StoreView, user: User, message: Any) -> None:
 def refuse_credential_request(peer: Peer, message_type: type) -> None:
     """Raise DENIED if the peer uses an access token, and this kind of message issues or reveals a credential."""
     if peer.token_id and message_type in CREDENTIAL_REQUESTS:
-        text = "an access token cannot be used to add or change users, or to obtain tokens, keys or backups"
+        text = "an access token cannot be used to add or change users or backup targets, or to obtain tokens, keys or backups"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "run the command from a login, or on a manager"})
 
 

@@ -50,7 +50,7 @@ from swarm.wire.messages.secrets import ListFiles
 
 T = TypeVar("T")
 
-PUBLIC_NAME_KINDS = frozenset({"service", "stack", "node", "task", "network", "volume", "config"})
+PUBLIC_NAME_KINDS = frozenset({"service", "stack", "node", "task", "network", "volume", "config", "backup-target"})
 """The object kinds for which `GetNames` returns all names to every user. For any other kind, users see only the names
 in their own stacks.
 """

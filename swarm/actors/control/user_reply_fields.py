@@ -23,6 +23,10 @@ from attrs import evolve
 from swarm.executors.exec import FileStat
 from swarm.model import specs
 from swarm.model.alerts import Alert
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.policy import BackupPolicy, Retention
+from swarm.model.backups.recovery import VolumeRecovery
+from swarm.model.backups.repositories import Backup, OperationFailure
 from swarm.model.cluster import Cluster, JoinTokens, ManagerLock, RootRotation
 from swarm.model.cron.runs import JobRun
 from swarm.model.hidden import HIDDEN_PLACEHOLDER, HIDDEN_REGISTRY_AUTH, redact_mount_passwords
@@ -71,12 +75,15 @@ from swarm.model.volumes.replicas import (
 )
 from swarm.plan import rebalance
 from swarm.plan.autoscale import ScaleStep
+from swarm.plan.backups.events import may_see_backup_event
 from swarm.plan.cluster_events import ClusterEvent, EventSubject
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
+from swarm.plan.requests.views import BackupStatus
+from swarm.plan.volumes.swap import ReplacedVolume, SwapPreview
 from swarm.plan.what_if.results import (
     PredictedFailover,
     PredictedOutage,
@@ -85,6 +92,8 @@ from swarm.plan.what_if.results import (
     WhatIfResult,
 )
 from swarm.wire.messages.alerts import AlertList
+from swarm.wire.messages.backup_jobs import JobProgress, OperationStatus
+from swarm.wire.messages.backups import BackupTargetView, VolumeBackupView
 from swarm.wire.messages.certificates import CertificateView
 from swarm.wire.messages.control import (
     LogItem,
@@ -118,6 +127,7 @@ from swarm.wire.messages.stacks import (
 )
 from swarm.wire.messages.traffic import AccessLogPage, TrafficReport
 from swarm.wire.messages.users import CreatedAccessToken, CredentialView, UserCertificate, UserView
+from swarm.wire.messages.volume_restores import RestoreView
 from swarm.wire.messages.volumes import DirectoryView, VolumeView
 
 T = TypeVar("T")
@@ -159,8 +169,8 @@ PUBLIC_EVENT_SUBJECTS = frozenset(
         EventSubject.VOLUME,
     }
 )
-"""The event subjects that every user can see. Events about secrets are visible to the users of the owning stack. All
-remaining events are visible only to admins.
+"""The event subjects that every user can see. Events about secrets and backups are visible to the users of the owning
+stack. All remaining events are visible only to admins.
 """
 
 _SECRET_MENTION_PATTERN = re.compile(
@@ -219,6 +229,8 @@ def _filter_events(recipient: ReplyRecipient, events: tuple[ClusterEvent, ...]) 
 
 def is_visible_event(user: User, event: ClusterEvent) -> bool:
     """Return True if the user may see this event."""
+    if event.subject == EventSubject.BACKUP:
+        return may_see_backup_event(user, event.attributes)
     return event.subject in PUBLIC_EVENT_SUBJECTS or (
         event.subject == EventSubject.SECRET and owns_name(user, event.name)
     )
@@ -477,7 +489,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     specs.Topology: _build_field_rules("segments"),
     VolumeView: _build_field_rules(
-        "volume services made",
+        "volume services backups made",
         homes=_filter_texts,
         move=filter_text,
         trouble=filter_text,
@@ -486,7 +498,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     Volume: _build_field_rules(
         "name homes created_at version move copies directories verification move_failure deletions is_unlisted "
-        "removed_id changed_at"
+        "removed_id changed_at backup recovery"
     ),
     VolumePrimary: _build_field_rules("node_id hostname is_given_up generation promotion is_extra"),
     Generation: _build_field_rules("volume_id number token ancestors includes"),
@@ -527,6 +539,39 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     DirectoryView: _build_field_rules(
         "id node_id node role generation token relation size_bytes written_at snapshot_at volume deletion"
     ),
+    # Backups
+    BackupTargetView: _build_field_rules(
+        "name is_read_only",
+        url=WITHHELD,
+        variables=WITHHELD,
+        cluster_schedule=WITHHELD,
+        cluster_keep=WITHHELD,
+        check_schedule=WITHHELD,
+        volumes=WITHHELD,
+        repositories=WITHHELD,
+        created_at=WITHHELD,
+    ),
+    BackupPolicy: _build_field_rules("target schedule keep since keeps_before"),
+    Retention: _build_field_rules("last hourly daily weekly monthly yearly"),
+    BackupStatus: _build_field_rules(
+        "target volumes policies latest checked_at is_running is_read_only problem_kinds", problems=_filter_texts
+    ),
+    VolumeBackupView: _build_field_rules("backup target volumes"),
+    Backup: _build_field_rules("repository snapshot at size_bytes added_bytes paused_s images version"),
+    BackupOperation: _build_field_rules(
+        "id kind repository phase node_id snapshot destinations image is_confirmed requested_by created_at started_at "
+        "finished_at version expired_snapshots size_bytes affected_volumes replaced_nodes generations downloaded_at",
+        replica=_mask_value,
+        outdated_replica=_mask_value,
+        error=filter_text,
+    ),
+    RestoreView: _build_field_rules("operation target volumes backup_at preview set_aside"),
+    SwapPreview: _build_field_rules("node volumes services unchanged"),
+    ReplacedVolume: _build_field_rules("name node is_node_lost is_node_unfenced"),
+    OperationStatus: _build_field_rules("operation node progress"),
+    JobProgress: _build_field_rules("done_bytes total_bytes", step=filter_text),
+    OperationFailure: _build_field_rules("at count kind", error=filter_text),
+    VolumeRecovery: _build_field_rules("target until state operation backup_at failure was_unused", reason=filter_text),
     # Networks, secrets, configs and images
     NetworkView: _build_field_rules("network services encryption"),
     Network: _build_field_rules(

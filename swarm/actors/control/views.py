@@ -187,6 +187,7 @@ NAME_LISTERS: Mapping[str, NameLister] = {
     "volume": lambda view: (
         name for table in (view.volumes, view.volumes.of_drivers) for name in [volume.id for volume in table.all()]
     ),
+    "backup-target": lambda view: (target.name for target in view.backups.list_targets()),
     "secret": _make_file_name_lister(FileKind.SECRET),
     "config": _make_file_name_lister(FileKind.CONFIG),
 }

@@ -19,6 +19,7 @@ from swarm.model.volumes.markers import VolumeDirectory
 from swarm.plan.requests import csi_volumes as csi_volume_requests
 from swarm.plan.requests import volume_directories
 from swarm.plan.requests import volumes as volume_requests
+from swarm.plan.requests.backup_status import add_backup_statuses
 from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -38,15 +39,25 @@ class VolumesApi(OperatorApiActor):
 
     @handles(api.ListVolumes)
     def list_volumes(self, request: api.ListVolumes, turn: Turn[tuple[api.VolumeView, ...]]) -> None:
-        self._serve_read(turn, request.stale, volume_requests.list_volume_views)
+        def build_reply(view: StoreView) -> tuple[api.VolumeView, ...]:
+            return add_backup_statuses(view, volume_requests.list_volume_views(view), self._clock.now())
+
+        self._serve_read(turn, request.stale, build_reply)
 
     @handles(api.InspectVolume)
     def inspect_volume(self, request: api.InspectVolume, turn: Turn[api.VolumeView]) -> None:
-        self._serve_read(turn, False, lambda view: volume_requests.find_volume_view(view, request.name))
+        def build_reply(view: StoreView) -> api.VolumeView:
+            return add_backup_statuses(
+                view, (volume_requests.find_volume_view(view, request.name),), self._clock.now()
+            )[0]
+
+        self._serve_read(turn, False, build_reply)
 
     @handles(api.RemoveVolumes)
     def remove_volumes(self, request: api.RemoveVolumes, turn: Turn[tuple[api.VolumeView, ...]]) -> None:
-        self._write_and_return(turn, lambda view: volume_requests.remove_volumes(view, request.names, request.force))
+        self._write_and_return(
+            turn, lambda view: volume_requests.remove_volumes(view, request.names, request.force, now=self._clock.now())
+        )
 
     # --- local volumes ---------------------------------------------------------------------------------------------
     @handles(api.UpdateVolume)

@@ -34,7 +34,9 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import VERSION
 from swarm.model.volumes.csi import CsiVolume
+from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.doctor.access_findings import find_excess_privileges
+from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups
 from swarm.plan.doctor.cluster import MemberState, check_cluster
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
@@ -123,6 +125,7 @@ class Doctor(OperatorApiActor):
         findings += used.findings
         findings += await self._evaluate_volumes_and_services(view)
         findings += await self._evaluate_routes(view)
+        findings += await self._evaluate_backups(view, examined)
         write_s = 0.0
         if target_node is None:
             write_s, problems = await self._measure_commit_latency()
@@ -242,6 +245,15 @@ class Doctor(OperatorApiActor):
             findings += check_waiting_tasks(view, service, troubled, self._clock.now())
             findings += check_service_health(view, service, self._clock.now())
             findings += find_excess_privileges(view, service)
+            findings += check_slot_backups(view, service)
+            if count % ITEMS_PER_CHECKPOINT == 0:
+                await trio.lowlevel.checkpoint()
+        return findings
+
+    async def _evaluate_backups(self, view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[Finding]:
+        findings = list(check_restic(view, examined_nodes))
+        for count, health in enumerate(assess_all_backups(view, self._clock.now()), 1):
+            findings += check_backups(view, health)
             if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         return findings

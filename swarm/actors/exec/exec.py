@@ -27,7 +27,9 @@ from swarm.actors.exec.messages import RegisterExecInput
 from swarm.actors.exec.one_off_manager import OneOffRun
 from swarm.actors.exec.one_off_node import serve_one_off_client
 from swarm.actors.exec.running import run_local_exec
+from swarm.actors.exec.volume_archives import run_archive_session
 from swarm.actors.store.messages import ReadBarrier
+from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import ExecSpec, FileCopySpec
@@ -37,6 +39,7 @@ from swarm.model.one_off import OneOffSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import PORT_FORWARD_VERSION
+from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
 from swarm.plan.audit.backlog import RepeatFilter
 from swarm.plan.exec import can_exec, find_local_tasks, format_command, select_exec_task
 from swarm.plan.requests.lookup import find_service, find_task
@@ -139,6 +142,9 @@ class ExecRelay(Actor):
         if isinstance(request.wanted, OneOffSpec):
             await self._run_one_off_task(request, request.wanted, caller, sink)
             return
+        if isinstance(request.wanted, VolumeArchiveSpec):
+            await self._run_archive_session(request, request.wanted, caller, sink)
+            return
         manager = self._find_manager()
         task = (
             await self._find_local_task(request.who)
@@ -173,6 +179,33 @@ class ExecRelay(Actor):
             if not run.is_released:
                 self.job(run.release)  # a job of its own, because this one is canceled when the client disconnects
 
+    async def _run_archive_session(
+        self, request: RunExec, spec: VolumeArchiveSpec, caller: Caller, sink: Sink[ExecOutput]
+    ) -> None:
+        """Relay the client's streams to the node that has the requested volume."""
+        manager = self._find_manager()
+        if manager is None:
+            hint = "run the command on a manager, or over a login"
+            raise SwarmError(ErrorCode.DENIED, "a worker cannot read or write the files of volumes", {"hint": hint})
+
+        async def relay(node_id: NodeId, grant: ArchiveGrant, output: Sink[ExecOutput]) -> None:
+            await self._run_or_relay(
+                RunExecOnNode(node_id, TaskId(""), spec, request.session, grant), caller, output, ""
+            )
+
+        user_name = caller.node_id if caller.role == PeerRole.PERSON.value else ""
+        await run_archive_session(manager, request, spec, user_name, sink, relay)
+
+    async def _serve_archive(self, request: ServeVolumeArchive, sink: Sink[ExecOutput]) -> None:
+        """Pass an archive session to this node's transfer agent, and forward its output to `sink`."""
+        agent = self._node.router.find_local_actor("carrier")
+        if agent is None:
+            text = f"node {self._node.file.hostname} cannot access volumes: its Docker Engine is not on a local socket"
+            raise SwarmError(ErrorCode.PRECONDITION, text)
+        async with agent.stream(request, window=STREAM_WINDOW_CHUNKS) as output:
+            async for item in output:
+                await sink.send(item)
+
     async def _run_or_relay(
         self, request: RunExecOnNode, caller: Caller, sink: Sink[ExecOutput], inbox: str | None = None
     ) -> None:
@@ -184,6 +217,9 @@ class ExecRelay(Actor):
             find_session = partial(self._send_agent_request, GetOneOffSession(request.task_id))
             async with self._open_input(request.session, caller) as typed:
                 return await serve_one_off_client(request.wanted, find_session, typed, sink)
+        if request.node_id == self._node.node_id and isinstance(request.wanted, VolumeArchiveSpec) and request.grant:
+            async with self._open_input(request.session, caller) as typed:
+                return await self._serve_archive(ServeVolumeArchive(request.wanted, request.grant, typed), sink)
         if request.node_id == self._node.node_id:
             entrance = None
             if request.task_id:

@@ -15,6 +15,7 @@ from swarm.actors.exec.port_forward import forward_port
 from swarm.executors.attach import ProcessInput
 from swarm.executors.exec import ExecOutputCallback, ExecProcess, ExecSpec, FileCopySpec, StreamOnlyMixin, SupportsExec
 from swarm.model.one_off import OneOffSpec
+from swarm.model.volumes.archives import VolumeArchiveSpec
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
@@ -50,6 +51,8 @@ async def run_local_exec(
             return await sink.send(ExecOutput(exit_code=0, found=await controller.file_stat(path)))
         case OneOffSpec():
             raise AssertionError("a one-off task must be served by `serve_one_off_client`")
+        case VolumeArchiveSpec():
+            raise SwarmError(ErrorCode.INVALID, "a request for a volume's files needs a manager's grant")
         case ExecSpec() | FileCopySpec():
             assert controller is not None, "a task controller is required to start an exec process"
             start = controller.run_program(operation) if isinstance(operation, ExecSpec) else controller.copy(operation)

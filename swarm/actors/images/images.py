@@ -24,6 +24,7 @@ from swarm.model.states import FileKind, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
+from swarm.plan.backups.images import describe_pending_image
 from swarm.plan.images.access import find_substitute_image_name, list_shared_names, may_assign_image_name
 from swarm.plan.images.holders import find_image_holders
 from swarm.plan.images.needs import (
@@ -154,7 +155,9 @@ class ImagesActor(OperatorApiActor):
                 if holder.id != caller_id and (host := get_node_address(holder))
             ]
             reply = api.ImageHolders(tuple(holders), get_node_address(node), is_theirs)
-            if not request.name or not (holders or is_theirs):
+            if not (holders or is_theirs):
+                return evolve(reply, wait_reason=describe_pending_image(view, request.digest))
+            if not request.name:
                 return reply
             image = f"{request.name}@{request.digest}"
             return evolve(

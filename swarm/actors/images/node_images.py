@@ -270,9 +270,11 @@ class NodeImages:
         return await self._managers.ask_leader("images", request, timeout_s=LEADER_TIMEOUT_S)
 
     async def ask_transfer(self, request: TransferRequest[R]) -> R | Failure:
-        """Send a request to the transfer process, and make sure that the node advertises the process's port."""
+        """Send a request to the transfer process, and make sure that the node advertises the process's port and any
+        image that the request has added.
+        """
         result = await self._call_transfer_process(request)
-        if not self._port:
+        if not self._port or isinstance(request, transfer.ImportImage):
             await self._refresh_served_images()
         return result
 
@@ -302,6 +304,8 @@ class NodeImages:
         if hosted is not None and hosted.name == name:
             return SharedImage(id, name)
         reply = await self._find_nodes_with_image(digest, name)
+        if reply is not None and reply.wait_reason:
+            raise TemporaryError(f"waiting for image {format_image_name(image)}: {reply.wait_reason}")
         if reply is None or not (reply.holders or reply.is_yours):
             return None
         if not self._port:
@@ -325,7 +329,7 @@ class NodeImages:
         if not digest or digest in self._held:
             return bool(digest)
         reply = await self._find_nodes_with_image(digest)
-        return reply is not None and bool(reply.holders)
+        return reply is not None and bool(reply.holders or reply.wait_reason)
 
     async def login(self, image: str) -> ClusterRegistryCredentials | None:
         try:

@@ -14,6 +14,9 @@ from typing import Any
 from attrs import frozen
 
 from swarm.actors.alerts.notifier import AlertNotifier
+from swarm.actors.backups.api import BackupApi
+from swarm.actors.backups.coordinator import BackupCoordinator
+from swarm.actors.backups.restore_api import RestoreApi
 from swarm.actors.certificates.api import CertificateApi
 from swarm.actors.certificates.leader import make_certificate_issuer
 from swarm.actors.context import ManagerContext
@@ -47,6 +50,9 @@ from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.base import Planner
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
+from swarm.wire.messages.backup_jobs import BACKUP_JOBS_ACTOR_NAME
+from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME
+from swarm.wire.messages.volume_restores import RESTORE_API_ACTOR_NAME
 
 STORE_REQUEST_TIMEOUT_S = 20.0
 
@@ -105,6 +111,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("images", lambda manager, term: ImagesActor(manager), on_wire=True),
     LeaderActorDefinition("volume-moves", lambda manager, term: VolumeMoveCoordinator(manager), on_wire=True),
     LeaderActorDefinition("driver-volumes", lambda manager, term: CsiController(manager), on_wire=True),
+    LeaderActorDefinition(BACKUP_JOBS_ACTOR_NAME, lambda manager, term: BackupCoordinator(manager), on_wire=True),
     LeaderActorDefinition("roles", RoleManager),
     LeaderActorDefinition("scaling", Scaler, on_wire=True),
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),
@@ -112,6 +119,8 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("alerts", AlertNotifier, on_wire=True),
     LeaderActorDefinition("certificates", lambda manager, term: CertificateApi(manager), on_wire=True),
     LeaderActorDefinition("certificate-issuer", make_certificate_issuer),
+    LeaderActorDefinition(BACKUP_API_ACTOR_NAME, lambda manager, term: BackupApi(manager), on_wire=True),
+    LeaderActorDefinition(RESTORE_API_ACTOR_NAME, lambda manager, term: RestoreApi(manager), on_wire=True),
 )
 
 

@@ -23,6 +23,7 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.model.users import User
+from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.restore import restore_cluster_state
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogBatch, LogStore
@@ -40,7 +41,7 @@ class RestoreResult:
 
     node: NodeFile
     forgotten: tuple[str, ...]
-    """The names of the nodes that were managers when the backup was taken."""
+    """The names of the nodes that were managers when the backup was taken, or of all nodes after a recovery."""
     services: int
     workers: int
     is_locked: bool
@@ -51,13 +52,22 @@ class RestoreResult:
     """The users in the backup, sorted by name. Their logins are no longer valid."""
     webhooks: tuple[str, ...] = ()
     """The names of the webhooks to which the restored cluster will post alerts."""
+    writable_targets: tuple[str, ...] = ()
+    """The names of the backup targets to which the restored cluster will write."""
 
 
 async def restore_state(
-    config: NodeConfig, ports: NodePorts, body: bytes, index: int, keeps_webhooks: bool = True
+    config: NodeConfig,
+    ports: NodePorts,
+    body: bytes,
+    index: int,
+    keeps_webhooks: bool = True,
+    recovery: RecoveryOptions | None = None,
+    recovery_marker: str = "",
 ) -> RestoreResult:
     """Create a manager's state directory from a backup.
 
+    `recovery_marker` is saved in the directory, so that `swarm recover` can resume an interrupted recovery.
     Raise EXISTS if the directory already belongs to a cluster, or INVALID if the backup cannot be read.
     """
     state = ports.open_state(config.state_dir)
@@ -81,7 +91,7 @@ async def restore_state(
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)
         hostname = config.hostname or ports.hostname()
         forgotten = restore_cluster_state(
-            store, record_certificate(manager, leaf), now, hostname, keeps_webhooks=keeps_webhooks
+            store, record_certificate(manager, leaf), now, hostname, keeps_webhooks=keeps_webhooks, recovery=recovery
         )
         state.save_credentials(Credentials(leaf, key, cluster.trusted_roots))
         await _write_initial_log(
@@ -100,12 +110,14 @@ async def restore_state(
             raft_id=raft_id,
             joined_at=now,
         )
+        state.save_recovery_marker(recovery_marker)
         state.save_node(node)
         workers = sum(1 for node in store.nodes() if node.id != node_id)
         users = tuple(sorted(cluster.people, key=lambda user: user.name))
         webhooks = tuple([webhook.name for webhook in store.alerts.list_webhooks()])
+        targets = tuple([target.name for target in store.backups.list_targets() if not target.is_read_only])
         return RestoreResult(
-            node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users, webhooks
+            node, tuple(forgotten), len(store.services()), workers, bool(cluster.lock.key), users, webhooks, targets
         )
     finally:
         state.close()

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -45,7 +45,7 @@ from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.published_ports.machine_plane import HostDataPlane
 from swarm.ports.storage.disk import change_owner, make_directory, set_mode
 from swarm.ports.storage.node_file import NodeFile
-from swarm.ports.storage.paths import CONTAINERS_SOCKET
+from swarm.ports.storage.paths import CONTAINERS_SOCKET, RESTIC_CACHE
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, list_task_file_roots
@@ -65,6 +65,9 @@ from swarm.wire.internet import SystemInternet
 from swarm.wire.local import SOCKET_PATH_BYTES_MAX, LocalListener, listen_local, open_local_listener
 from swarm.wire.webhooks import post_webhook
 from swarm.wire.websocket.net import open_net
+
+if TYPE_CHECKING:
+    from swarm.ports.backups.restic import Restic
 
 SOCKET_DIR_MODE = 0o755
 """The mode of the Docker socket's directory. The socket's own mode controls who may connect."""
@@ -210,6 +213,12 @@ class SystemPorts:
         """Return the interface to the CSI plugins that have a socket in the state directory."""
         return HostCsiPlugins(state.root)
 
+    def make_restic(self, state: StateDir) -> Restic:
+        """Return the interface to the host's restic."""
+        from swarm.ports.backups.system_restic import SystemRestic  # only nodes with backups need it
+
+        return SystemRestic(state.path(RESTIC_CACHE))
+
     def make_tunnel_devices(self) -> TunnelDevices | None:
         """Return the WireGuard devices."""
         return WireGuard()
@@ -222,7 +231,8 @@ class SystemPorts:
         address, the listen address is checked instead, because a new cluster's first manager has not detected its
         advertised address yet.
         """
-        hosts = [split_address(address)[0] for address in (file.advertise or file.listen, *file.managers)]
+        # Earlier releases could store an empty address for a restored manager.
+        hosts = [split_address(address)[0] for address in (file.advertise or file.listen, *file.managers) if address]
         if all(map(is_loopback, hosts)):
             return None
         plane = HostDataPlane()

@@ -1,17 +1,22 @@
 """The transfer agent: the actor that handles image and volume transfers on every node with a Docker Engine.
 
-It only hosts `NodeImages` and `NodeVolumes`, which follow the leader and share one transfer process (`swarm.transfer`).
+It only hosts `NodeImages`, `NodeVolumes` and `NodeBackupJobs`, which follow the leader, and `NodeArchives`. They share one
+transfer process (`swarm.transfer`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import cache, partial
 
 from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.backups.job_tools import JobTools
+from swarm.actors.backups.node_jobs import NodeBackupJobs
 from swarm.actors.context import NodeContext
 from swarm.actors.images.messages import CompleteLocalUpload, OpenLocalUpload, WriteLocalUpload
 from swarm.actors.images.node_images import NodeImages
+from swarm.actors.volumes.messages import ServeVolumeArchive
+from swarm.actors.volumes.node_archives import NodeArchives
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.base import Executor
@@ -21,6 +26,7 @@ from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.messages.image_uploads import ImportedImage, OpenUploadOnNode, UploadTicket
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 from swarm.wire.messages.volume_moves import MeasureDirectories
@@ -30,17 +36,22 @@ TRANSFER_AGENT_ACTOR_NAME = "carrier"
 
 
 class TransferAgent(Actor):
-    """The actor that runs `NodeImages` and `NodeVolumes`, and routes requests to them."""
+    """The actor that runs `NodeImages`, `NodeVolumes` and `NodeBackupJobs`, and routes requests to them."""
 
-    def __init__(self, images: NodeImages, volumes: NodeVolumes) -> None:
+    def __init__(
+        self, images: NodeImages, volumes: NodeVolumes, backups: NodeBackupJobs, archives: NodeArchives
+    ) -> None:
         self._images = images
         self._volumes = volumes
+        self._backups = backups
+        self._archives = archives
 
     async def on_start(self) -> None:
-        """Start supervising the transfer process, and subscribe to the leader's image and volume requests."""
+        """Start supervising the transfer process, and subscribe to the leader's image, volume and backup requests."""
         self.job(self._images.run, name="images")
         self.job(self._images.follow, name="orders")
         self.job(self._volumes.follow, name="volumes")
+        self.job(self._backups.follow, name="backups")
 
     @handles(GetImageOrigin)
     def get_image_origin(self, request: GetImageOrigin, turn: Turn[ImageOrigin]) -> None:
@@ -56,6 +67,11 @@ class TransferAgent(Actor):
     def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:
         """Report the directories of a volume, each with its size and the time of its last write."""
         self.answer_in_job(turn, self._volumes.measure, request)
+
+    @handles(ServeVolumeArchive)
+    def serve_volume_archive(self, request: ServeVolumeArchive, turn: StreamTurn[ExecOutput]) -> None:
+        """Export, import or copy a volume's files. The job cleans up and ends by itself if the reader disconnects."""
+        self.job(self._archives.serve, request, turn.sink, name="archive")
 
     @handles(OfferImage)
     def offer_image(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:
@@ -108,5 +124,10 @@ def prepare_transfer_agent(
         if isinstance(executor, SharesImages) and executor.engine_socket:
             images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed)
             executor.use_images(images)
-            return partial(TransferAgent, images, NodeVolumes(images, managers, directories))
+            get_restic = cache(lambda: node.ports.make_restic(node.state))
+            backups = NodeBackupJobs(
+                managers, JobTools(node.file.hostname, node.clock, node.state, images, directories, get_restic)
+            )
+            archives = NodeArchives(images, directories, node.file.hostname)
+            return partial(TransferAgent, images, NodeVolumes(images, managers, directories), backups, archives)
     return None

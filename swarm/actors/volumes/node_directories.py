@@ -8,7 +8,8 @@ without the lock.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import NoReturn, TypeVar
 
@@ -17,6 +18,7 @@ import trio
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.actors.context import NodeContext
+from swarm.actors.volumes.node_stagings import NodeStagings
 from swarm.executors.base import Executor, Workload
 from swarm.executors.capabilities import SharesImages
 from swarm.model.volumes.markers import VolumeDirectory
@@ -56,6 +58,7 @@ class NodeDirectories:
 
     def __init__(self, volume_access: VolumeAccess, managers: ManagerPool, clock: Clock) -> None:
         self._access = volume_access
+        self.stagings = NodeStagings(volume_access)
         self._managers = managers
         self._clock = clock
         self._cache = procedures.ScanCache()
@@ -72,6 +75,17 @@ class NodeDirectories:
         received.
         """
         self._sent_at = 0.0
+        self._held_back: list[str] = []
+        """The volumes that `swarm cp` is writing to, with one entry for each running command."""
+
+    @contextmanager
+    def hold_back_tasks(self, volume: str) -> Iterator[None]:
+        """Admit no task that mounts the volume, for the duration of the block."""
+        self._held_back.append(volume)
+        try:
+            yield
+        finally:
+            self._held_back.remove(volume)
 
     def update_settings(self, requests: VolumeRequests) -> None:
         """Store the leader's settings for directory reports and measurements, and wake the scan loop if necessary."""
@@ -109,7 +123,7 @@ class NodeDirectories:
         is_due = trio.current_time() >= self._sent_at + REPORT_REFRESH_INTERVAL_S
         if is_due:
             self._cache.invalidate_unmodified()
-        directories = await self._run_storage_procedure(
+        directories = await self.run_storage_procedure(
             partial(procedures.scan, cache=self._cache, volumes_to_measure=self._measured)
         )
         if is_due or directories != self._sent:
@@ -131,7 +145,7 @@ class NodeDirectories:
 
     async def measure(self, volume: str, *, wants_sizes: bool = True) -> tuple[VolumeDirectory, ...]:
         """Scan and return a volume's directories, bypassing the cache. Raises `SwarmError`."""
-        return await self._run_storage_procedure(
+        return await self.run_storage_procedure(
             partial(procedures.scan, volumes=[volume], volumes_to_measure=[volume] if wants_sizes else [])
         )
 
@@ -141,7 +155,7 @@ class NodeDirectories:
         """
         match request:
             case SupersedeRequest():
-                await self._run_storage_procedure(
+                await self.run_storage_procedure(
                     lambda storage: procedures.supersede(storage, request.volume, request.token, request.successor)
                 )
             case PromotionRequest():
@@ -152,10 +166,10 @@ class NodeDirectories:
                     request.labels,
                     format_day(self._clock.now()),
                 )
-                await self._run_storage_procedure(lambda storage: procedures.promote(storage, *arguments))
+                await self.run_storage_procedure(lambda storage: procedures.promote(storage, *arguments))
             case DirectoryDeletionRequest():
                 target = request.volume, request.location, request.token
-                await self._run_storage_procedure(
+                await self.run_storage_procedure(
                     lambda storage: procedures.delete(storage, *target, is_forced=request.is_forced)
                 )
 
@@ -164,9 +178,11 @@ class NodeDirectories:
         volumes = tuple(expand_volume_names(workload.spec, workload.service_id, workload.slot))
         if not volumes:
             return
+        if written := [volume for volume in volumes if volume in self._held_back]:
+            raise NotAdmitted(f"waiting for `swarm cp` to finish writing to volume {written[0]}")
         try:
             consumers = (
-                await self._run_storage_procedure(lambda storage: storage.list_consumers(volumes[0]))
+                await self.run_storage_procedure(lambda storage: storage.list_consumers(volumes[0]))
                 if is_starting
                 else []
             )
@@ -213,9 +229,10 @@ class NodeDirectories:
         scan = partial(
             procedures.scan, cache=self._cache, volumes=volumes, volumes_to_measure=self._measured, is_quick=True
         )
-        return await self._run_storage_procedure(scan)
+        return await self.run_storage_procedure(scan)
 
-    async def _run_storage_procedure(self, procedure: Callable[[VolumeStorage], T]) -> T:
+    async def run_storage_procedure(self, procedure: Callable[[VolumeStorage], T]) -> T:
+        """Run a blocking procedure on this node's volumes, and return its result. Raises `SwarmError`."""
         try:
             return await self._access.run(procedure)
         except (VolumeError, OSError) as error:

@@ -101,6 +101,7 @@ class NodeVolumes:
 
             if self._directories is not None:
                 nursery.start_soon(self._directories.watch)
+                nursery.start_soon(self._directories.stagings.run)
             await self._managers.follow_leader(
                 LEADER_ACTOR_NAME,
                 FollowVolumeRequests(),

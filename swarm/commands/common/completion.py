@@ -66,7 +66,7 @@ networks, secrets, configs, files = (
     _make_name_completer("config"),
     _make_name_completer(),
 )
-volumes = _make_name_completer("volume")
+volumes, backup_targets = _make_name_completer("volume"), _make_name_completer("backup-target")
 
 
 def complete_scale_argument(ctx: click.Context, incomplete: str) -> list[str]:

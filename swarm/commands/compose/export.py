@@ -11,9 +11,12 @@ from typing import Any
 
 import yaml
 
+from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
 from swarm.commands.compose.routes import ROUTES_KEY, export_route
 from swarm.commands.compose.scaling import export_scaling_keys
+from swarm.model.backups.policy import BackupPolicy
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits
+from swarm.model.ids import ServiceId, Slot
 from swarm.model.labels import STACK_IMAGE_LABEL as STACK_IMAGE_LABEL
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, make_network_key
@@ -40,7 +43,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import FileKind, MountType, NetworkMode, PidMode
-from swarm.model.volumes.mounts import is_local_volume, parse_volume_group
+from swarm.model.volumes.mounts import expand_volume_names, is_local_volume, parse_volume_group
 from swarm.model.volumes.replicas import ReplicationPolicy
 
 YamlMapping = dict[str, Any]
@@ -72,13 +75,21 @@ def build_compose_file(
     services: Sequence[ServiceSpec],
     networks: Iterable[Network],
     replication_policies: Mapping[str, ReplicationPolicy] | None = None,
+    backup_policies: Mapping[str, BackupPolicy] | None = None,
 ) -> YamlMapping:
-    """Build the Compose file for a stack. `replication_policies` holds the replication rules of volumes, by name.
+    """Build the Compose file for a stack. The two mappings hold the policies of volumes, by name.
 
     Raises `ValueError` for a service that no Compose file can describe.
     """
     networks_by_id = {network.id: network for network in networks}
     used = {make_network_key(use.name): use.name for spec in services for use in spec.task.networks}
+    # A name with placeholders gets the backup policy of the first slot's volume.
+    backups = {
+        source: policy
+        for spec in services
+        for name, source in expand_volume_names(spec, ServiceId(""), Slot(1)).items()
+        if (policy := (backup_policies or {}).get(name))
+    }
     tree: YamlMapping = {
         "services": {_strip_stack_prefix(stack, spec.name): _export_service(stack, spec) for spec in services},
         "networks": {
@@ -86,7 +97,9 @@ def build_compose_file(
             for key, name in used.items()
         },
         "volumes": {
-            mount.source: _export_volume(mount, (replication_policies or {}).get(mount.source))
+            mount.source: _export_volume(
+                mount, (replication_policies or {}).get(mount.source), backups.get(mount.source)
+            )
             for spec in services
             for mount in _iter_named_volumes(spec)
         },
@@ -138,7 +151,7 @@ def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
     yield from (mount for mount in volumes if not parse_volume_group(mount.source))
 
 
-def _export_volume(mount: Mount, policy: ReplicationPolicy | None) -> YamlMapping:
+def _export_volume(mount: Mount, policy: ReplicationPolicy | None, backup: BackupPolicy | None) -> YamlMapping:
     """Return a volume's declaration for the Compose file. The declaration names the volume explicitly, so that a deploy
     reuses the existing volume and its data.
     """
@@ -154,6 +167,7 @@ def _export_volume(mount: Mount, policy: ReplicationPolicy | None) -> YamlMappin
             "x-copies": _export_replication_policy(policy)
             if is_local_volume(mount) and ANYWHERE_VOLUME_OPTION not in mount.options
             else None,
+            BACKUP_KEY: export_backup_policy(backup),
         }
     )
 

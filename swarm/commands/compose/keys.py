@@ -70,6 +70,9 @@ _REPLICATION_NOTE = (
     "other nodes [keep a copy](volumes.md#copies); if this key is omitted, the settings from `swarm volume update` "
     "are kept"
 )
+_BACKUP_NOTE = (
+    "the volume is [backed up](#backups); `false` turns that off; if this key is omitted, the current settings are kept"
+)
 _CLUSTER_SPEC_NOTE = (
     "the volume is created by its [driver](volumes.md#drivers); the syntax is the same as for `docker stack deploy`"
 )
@@ -240,6 +243,9 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_supported("type source target read_only bind volume tmpfs"),
         **_mark_keys(SupportLevel.IGNORED, consistency="this option has no effect on Linux"),
         **_mark_rejected("image", _UNAVAILABLE_NOTE),
+        **_mark_rejected(
+            "x-backup", "set it on a named volume under the top-level `volumes`; bind mounts are not backed up"
+        ),
     },
     "services.NAME.volumes[].bind": {
         **_mark_supported(
@@ -293,13 +299,24 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "volumes.NAME": _mark_supported(
         "external driver driver_opts labels",
         name=_CLUSTER_NAME_NOTE,
-        **{"x-home": _VOLUME_AFFINITY_NOTE, "x-copies": _REPLICATION_NOTE, "x-cluster-spec": _CLUSTER_SPEC_NOTE},
+        **{
+            "x-home": _VOLUME_AFFINITY_NOTE,
+            "x-copies": _REPLICATION_NOTE,
+            "x-backup": _BACKUP_NOTE,
+            "x-cluster-spec": _CLUSTER_SPEC_NOTE,
+        },
     ),
     "volumes.NAME.x-copies": _mark_supported(
         "count",
         every="a duration; 5m by default",
         on_loss="`wait` or `copy`; `copy` requires `x-at-most-one: true` on the services that mount the volume",
         max_age="a duration: `on_loss: copy` never uses a copy older than this; 0 restores the default",
+    ),
+    "volumes.NAME.x-backup": _mark_supported(
+        "",
+        to="the name of a backup target; required",
+        schedule="a cron expression, or `none` for backups only on request; `H 3 * * *` by default",
+        keep="a string or list such as `5,7d,4w,6m`, which is the default, or `all`",
     ),
     "volumes.NAME.x-cluster-spec": _mark_supported(
         "group access_mode accessibility_requirements capacity_range secrets availability"

@@ -11,6 +11,7 @@ from attrs import asdict, evolve, field, frozen
 
 from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK
+from swarm.commands.compose.backups import BACKUP_KEY, parse_backup
 from swarm.commands.compose.network_mode import get_container_name
 from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles
@@ -31,7 +32,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, CsiVolumeSpec, Labels, Mount, ServiceSpec
-from swarm.model.stacks import ExternalObject, StackDeclaration, VolumeCopies
+from swarm.model.stacks import ExternalObject, StackDeclaration, VolumeBackup, VolumeCopies
 from swarm.model.stacks import StackFile as StackFile
 from swarm.model.states import FileKind, MountType
 from swarm.wire.messages.volumes import SetVolumeReplication
@@ -57,12 +58,21 @@ class Stack:
     """The stack's CSI volumes."""
     built: tuple[str, ...] = ()
     """The names of the services that have a `build` section."""
+    backups: tuple[VolumeBackup, ...] = ()
 
     def to_declaration(self) -> StackDeclaration:
         """Return the part of the stack that is sent to the cluster."""
         copies = tuple([VolumeCopies(**asdict(request, recurse=False)) for request in self.copies])
         return StackDeclaration(
-            self.name, self.networks, self.files, self.services, self.needs, self.left_out, copies, self.volumes
+            self.name,
+            self.networks,
+            self.files,
+            self.services,
+            self.needs,
+            self.left_out,
+            copies,
+            self.volumes,
+            self.backups,
         )
 
 
@@ -125,6 +135,9 @@ def read_stack(
     for spec, element in zip(specs, services.values(), strict=True):
         parts.claim_name("service", spec.name, element)
     findings.problems.extend(f"{sources[0].name}: {text}" for text in find_failover_problems(parts.copies, specs))
+    backups = [
+        rule for key, element in parts.backup_elements.items() for rule in parse_backup(element, volumes[key], specs)
+    ]
     if findings.problems:
         raise ComposeError(findings.problems, unset)
     # Only the networks and external objects that a service uses are created or required.
@@ -157,6 +170,7 @@ def read_stack(
         left_out=tuple([qualify_name(name, key) for key in left_out]),
         copies=tuple(parts.copies),
         volumes=tuple(parts.volumes),
+        backups=tuple(backups),
         built=tuple(
             [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
         ),
@@ -180,6 +194,8 @@ class _TopLevelParser:
     """A mapping from an object's kind and lowercase name in the cluster to the Compose key that uses that name."""
     copies: list[SetVolumeReplication] = field(factory=list)
     volumes: list[CsiVolumeSpec] = field(factory=list)
+    backup_elements: dict[str, ComposeValue] = field(factory=dict)
+    """The `x-backup` of each volume, by Compose key. It is parsed once the services that mount the volume are known."""
 
     def claim_name(self, kind: str, name: str, element: ComposeValue) -> None:
         """Reserve an object name for a single Compose key. Without this check, two objects with the same name would
@@ -236,6 +252,7 @@ class _TopLevelParser:
     def parse_volume(self, key: str, element: ComposeValue) -> Mount:
         """Parse a volume declaration into a mount without a target."""
         fields = element.fields("volumes.NAME")
+        self.backup_elements[key] = fields[BACKUP_KEY]
         external = self._parse_external("volume", key, fields)
         if external is not None:
             return Mount("", external.name, MountType.VOLUME, options=(EXTERNAL_VOLUME_OPTION,))
@@ -303,7 +320,7 @@ class _TopLevelParser:
             name = fields["name"].text() or key
         else:
             return None
-        for other in fields.list_other_values("external", "name"):
+        for other in fields.list_other_values("external", "name", BACKUP_KEY):
             other.warn("ignored: the object is external, so the stack does not manage it")
         return ExternalObject(kind, name, f"{external.line}: {fields.place.path}")
 

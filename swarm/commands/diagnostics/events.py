@@ -18,6 +18,7 @@ from swarm.commands.common.listing import apply_filters
 from swarm.commands.common.parse import parse_duration_s
 from swarm.model.alerts import AlertKind
 from swarm.model.ids import Instant
+from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
@@ -46,7 +47,7 @@ FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
 """The keys that `--filter` accepts, each with a function that returns an event's values."""
 FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {
     "type": [*EventSubject],
-    "action": [*dict.fromkeys([*EventAction, *VolumeAction, *CertificateAction, *AlertKind])],
+    "action": [*dict.fromkeys([*EventAction, *VolumeAction, *CertificateAction, *BackupAction, *AlertKind])],
 }
 """The allowed values for each filter key that accepts only a fixed set of values."""
 

@@ -1,4 +1,4 @@
-"""Implements `swarm cp`, which copies files to and from a task as a streamed tar archive.
+"""Implements `swarm cp`, which copies files to and from a task or an unused volume as a streamed tar archive.
 
 Paths have the same meaning as in `docker cp`: a file copied into a directory keeps its name, a target that does not
 exist becomes the new name, and `dir/.` means the contents of the directory.
@@ -22,20 +22,23 @@ from attrs import frozen
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error, fail
 from swarm.commands.common.streams import note
 from swarm.executors.exec import FileCopySpec, FileStat
+from swarm.model.volumes.archives import ArchiveAction, VolumeArchiveSpec
 from swarm.ports.storage import tar_archives
 from swarm.ports.storage.directory_stack import shorten_path
 from swarm.runtime.errors import SwarmError
 from swarm.wire.exec_client import ExecClient
-from swarm.wire.messages.exec import ExecInput, ExecOperation, FindFile
+from swarm.wire.messages.exec import ExecInput, FindFile
 
 CHUNK_BYTES = 64 * 1024
 STDIO_ARCHIVE_PATH = "-"
+VOLUME_PREFIX = "volume/"
+"""The prefix that marks a volume, as in `volume/NAME:PATH`. No service name, slot or task ID contains a slash."""
 _DESCRIPTOR_PATH_PATTERN = re.compile(r"/dev/std(in|out|err)|/(dev|proc/self)/fd/\d+")
 
 
 @frozen
 class CopyPath:
-    """A local path, or a path in the task named by `who`."""
+    """A local path, or a path in the task or volume named by `who`."""
 
     who: str
     path: str
@@ -62,7 +65,9 @@ def copy_files(context: Context, source: str, target: str, *, preserve_ownership
     # A bare `NAME:` as the target means the working directory, because a plain process's root is the node's root.
     source_path, target_path = parse_copy_path(source), parse_copy_path(target, ".")
     if bool(source_path.who) is bool(target_path.who):
-        exit_with_usage_error("one path must be in a task, as NAME:PATH, and the other on this machine")
+        exit_with_usage_error(
+            "one path must be in a task, as NAME:PATH, or in a volume, as volume/NAME:PATH, and the other on this machine"
+        )
     if source_path.who and not source_path.path:
         exit_with_usage_error(f"{source} is missing a path: write {source}PATH, as in {source}/tmp/report.txt")
     try:
@@ -100,7 +105,7 @@ def _copy_from_task(context: Context, source: CopyPath, target: str, preserve_ow
         elif source.is_directory_contents:
             name = "."
         with tar_archives.open_archive_stream(cast(IO[bytes], output)) as archive:
-            if _is_stream_path(target):
+            if is_stream_path(target):
                 tar_archives.write_single_file_content(archive, target)
             else:
                 unpack(archive, directory, name, keeps_owners=preserve_ownership)
@@ -108,7 +113,7 @@ def _copy_from_task(context: Context, source: CopyPath, target: str, preserve_ow
             pass  # Drain the padding of the archive's last block, then the exit code.
 
 
-def _is_stream_path(target: str) -> bool:
+def is_stream_path(target: str) -> bool:
     """Return True if `target` is a device, a FIFO or a file descriptor path. Such a target must be written to rather
     than replaced.
 
@@ -208,10 +213,21 @@ def _stat_in_task(context: Context, name_or_id: str, path: str) -> FileStat | No
 
 # --- the connection -------------------------------------------------------------------------------------------------
 @contextmanager
-def _open_exec_session(context: Context, name_or_id: str, operation: ExecOperation) -> Iterator[ExecClient]:
+def _open_exec_session(context: Context, name_or_id: str, operation: FileCopySpec | FindFile) -> Iterator[ExecClient]:
     with ExecClient(context.socket) as client:
-        client.start(name_or_id, operation)
+        if name_or_id.startswith(VOLUME_PREFIX):
+            client.start(name_or_id.removeprefix(VOLUME_PREFIX), _build_volume_request(operation))
+        else:
+            client.start(name_or_id, operation)
         yield client
+
+
+def _build_volume_request(operation: FileCopySpec | FindFile) -> VolumeArchiveSpec:
+    """Convert a request for a task's files to one for a volume's files. The replies have the same form."""
+    if isinstance(operation, FindFile):
+        return VolumeArchiveSpec(ArchiveAction.STAT, operation.path)
+    action = ArchiveAction.COPY_IN if operation.is_written else ArchiveAction.COPY_OUT
+    return VolumeArchiveSpec(action, operation.path, operation.keeps_owners)
 
 
 class _TaskReader(io.RawIOBase):

@@ -6,6 +6,7 @@ import os
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarm.ca import backup
 from swarm.commands.common import output
@@ -15,7 +16,14 @@ from swarm.model.users import User
 from swarm.ports.storage.disk import sync_parent_directory
 from swarm.wire.messages.control import TakeBackup
 
+if TYPE_CHECKING:
+    from swarm.actors.manager.restore import RestoreResult
+
 BACKUP_TIMEOUT_S = 600.0
+WORKERS_HINT = (
+    "workers reconnect automatically if the node has the address of a former manager; otherwise, run on each worker: "
+    "swarm stop; swarm up --manager HOST:PORT --detach"
+)
 
 
 def save_backup(context: Context, file: str, passphrase: str | None, force: bool) -> None:
@@ -94,10 +102,25 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
             "only a rehearsal, leave them running: nothing has changed for them. Before you use the restored cluster "
             "in their place, stop them for good; their machines can rejoin with a token after `swarm leave --force`"
         )
-    output.note(
-        "any node removals and join token rotations made after the backup have been undone: check "
-        "`swarm node ls`, and repeat `swarm node rm --force NAME` and `swarm token worker|manager --rotate`"
-    )
+    warn_about_restored_access(header, restored)
+    if restored.writable_targets:
+        output.note(
+            f"once started, the restored cluster adds and deletes backups in these targets: "
+            f"{', '.join(restored.writable_targets)}. If this is only a rehearsal, use `swarm recover --read-only`"
+        )
+    output.print_lines([restored.node.node_id])
+    output.note(f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}\n{WORKERS_HINT}")
+
+
+def warn_about_restored_access(header: backup.BackupHeader, restored: RestoreResult, is_recovery: bool = False) -> None:
+    """Tell the operator what a restore has done to tokens, logins, webhooks and the unlock key."""
+    if restored.workers or not is_recovery:
+        output.note(
+            "any node removals and join token rotations made after the backup have been undone: check "
+            "`swarm node ls`, and repeat `swarm node rm --force NAME` and `swarm token worker|manager --rotate`"
+        )
+    else:
+        output.note("if you rotated a join token after the backup, repeat `swarm token worker|manager --rotate`")
     if restored.users:
         output.note(describe_revoked_logins(restored.users))
     if restored.users and restored.node.joined_at < header.created_at:
@@ -108,19 +131,18 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
     if restored.webhooks:
         output.note(
             f"once started, the restored cluster posts alerts to these webhooks: {', '.join(restored.webhooks)}. If "
-            "this is only a rehearsal, delete the state directory and restore again with --no-webhooks"
+            "this is only a rehearsal, "
+            + (
+                "run `swarm leave --force` and recover again with --no-webhooks"
+                if is_recovery
+                else "delete the state directory and restore again with --no-webhooks"
+            )
         )
     if restored.is_locked:
         output.note(
             "managers of this cluster are locked: after its next restart, this manager needs the key from the "
             "time of the backup; run `swarm unlock-key` to see that key"
         )
-    output.print_lines([restored.node.node_id])
-    output.note(
-        f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}\nworkers reconnect automatically "
-        "if the node has the address of a former manager; otherwise, run on each worker: swarm stop; swarm up "
-        "--manager HOST:PORT --detach"
-    )
 
 
 def describe_revoked_logins(users: Sequence[User]) -> str:

@@ -48,6 +48,26 @@ def start_node(options: StartOptions, detach: bool) -> None:
         _run_in_foreground(options, address=None, token=None)
 
 
+def start_detached_node(options: StartOptions) -> None:
+    """Start the local node as `swarm up --detach` would, on behalf of another command."""
+    values = {
+        "--state-dir": str(options.directory),
+        "--listen": options.listen,
+        "--advertise": options.advertise,
+        "--executor": options.executor,
+        "--refuse": options.refuse,
+        "--docker-socket": options.docker_socket,
+        "--docker-group": options.docker_group,
+        "--docker-mounts": options.docker_mounts,
+        "--http": options.http,
+        "--log-level": options.log_level,
+    }
+    arguments = [f"{flag}={value}" for flag, value in values.items() if value is not None]
+    arguments += [f"--label={label}" for label in options.labels or ()]
+    arguments += [f"--generic-resource={resource}" for resource in options.generic or ()]
+    _start_detached(options, secret=None, command=["up", *arguments])
+
+
 def join_cluster(options: StartOptions, address: str, token: str | None, detach: bool) -> None:
     """Join the local node to a cluster."""
     validate_options(options)
@@ -140,8 +160,10 @@ def _announce_ready(report: dict[str, str]) -> None:
         output.note(AUTOLOCK_NOTICE.format(report["socket_hint"]))
 
 
-def _start_detached(options: StartOptions, secret: str | None) -> None:
-    """Run this command again in the background without `--detach`, and report its progress until it is ready."""
+def _start_detached(options: StartOptions, secret: str | None, command: list[str] | None = None) -> None:
+    """Run `command`, by default the current command line, in the background without `--detach`. Report its progress
+    until it is ready.
+    """
     from swarm.ports.storage.files import open_log
     from swarm.ports.storage.foreign_files import check_no_foreign_files
 
@@ -152,7 +174,7 @@ def _start_detached(options: StartOptions, secret: str | None) -> None:
     except SwarmError as error:
         exit_with_error(error.text, _get_startup_exit_code(error), error.details.get("hint", ""))
     reader, writer = os.pipe()
-    arguments = _build_daemon_arguments(sys.argv[1:])
+    arguments = _build_daemon_arguments(command or sys.argv[1:])
     # Pass the token on standard input, to keep it out of the daemon's arguments and environment.
     if secret is not None:
         arguments += ["--token", "-"]

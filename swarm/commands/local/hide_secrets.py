@@ -12,8 +12,14 @@ import os
 import sys
 from collections.abc import Sequence, Set
 
-SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth")
-SECRET_VARIABLES = ("SWARM_TOKEN", "SWARM_PASSPHRASE", "SWARM_REGISTRY_AUTH", "SWARM_ALERT_URL")
+SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth", "--password")
+SECRET_VARIABLES = (
+    "SWARM_TOKEN",
+    "SWARM_PASSPHRASE",
+    "SWARM_REGISTRY_AUTH",
+    "SWARM_ALERT_URL",
+    "SWARM_BACKUP_PASSWORD",
+)
 _STAT_ADDRESS_FIELDS = ((45, 46), (47, 48))
 """The indexes of the start and end addresses of the arguments and the environment.
 
@@ -23,9 +29,12 @@ These are fields 48 to 51 of /proc/self/stat, counted from the field after the p
 
 def find_literal_secrets(arguments: Sequence[str]) -> list[str]:
     """Return the secrets passed literally after their flags, rather than as `-` or `@FILE`. Arguments after `--` are
-    ignored. A webhook URL has no flag, so every URL in `swarm alert` is a secret.
+    ignored. A webhook URL has no flag, so every URL in `swarm alert` is a secret. The URL of a backup target is a
+    secret if it contains a credential, even though the command refuses such a URL.
     """
     secrets = [argument for argument in arguments if "://" in argument] if [*arguments[:1]] == ["alert"] else []
+    if [*arguments[:1]] in (["backup-target"], ["recover"]):
+        secrets += [argument for argument in arguments if _has_url_password(argument)]
     expected = False
     for argument in arguments:
         if argument == "--":
@@ -35,6 +44,12 @@ def find_literal_secrets(arguments: Sequence[str]) -> list[str]:
             secrets.append(argument if expected else value)
         expected = not expected and argument in SECRET_FLAGS
     return [secret for secret in secrets if secret not in ("", "-") and not secret.startswith("@")]
+
+
+def _has_url_password(argument: str) -> bool:
+    scheme, _, rest = argument.partition(":")
+    user_info = rest.rpartition("@")[0]
+    return bool(user_info) and (scheme == "s3" or ":" in user_info)
 
 
 def hide_secrets() -> None:

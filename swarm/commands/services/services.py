@@ -12,6 +12,7 @@ import typer
 from attrs import evolve
 
 from swarm.commands.common import listing, output
+from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
 from swarm.commands.common.context import (
     Context,
     exit_with_error,
@@ -169,9 +170,11 @@ def rollback(context: Context, name_or_id: str, to_revision: int | None, wait: W
 def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     """Remove services and wait until their tasks are gone. Nothing is removed if one of the names is unknown."""
     services = {service.id: service for service in (context.ask(GetService(name)).service for name in names)}
+    covered = fetch_covered_volumes(context, services.values())
     removed = [context.ask(RemoveService(id)) for id in services]
     names_removed = [service.spec.name for service in removed]
     context.show(removed, [service.id for service in removed], lambda: output.print_lines(names_removed))
+    report_ended_backups(context, covered)
     _note_protected_hosts(context, [route for service in removed for route in service.spec.routes])
     if not wait.detach:
         wait = wait.start_timer()

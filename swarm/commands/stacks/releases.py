@@ -56,6 +56,8 @@ class ReleasesUnavailable:
 
     reason: str
     remedy: str
+    is_outdated: bool = False
+    """Whether the reason is a node that runs an older version, rather than missing permissions."""
 
 
 def send_deploy(context: Context, request: DeployStack) -> DeployResult | ReleasesUnavailable:
@@ -79,7 +81,7 @@ def find_fallback(
     """
     if _is_unsupported(error):
         remedy = "upgrade every manager, and the node that this command talks to"
-        return ReleasesUnavailable("a node runs an older version of swarm", remedy)
+        return ReleasesUnavailable("a node runs an older version of swarm", remedy, is_outdated=True)
     if error.code is not ErrorCode.DENIED:
         return None
     try:

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
+from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import WaitOptions, wait_for_service
@@ -28,9 +29,11 @@ from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
 from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file
 from swarm.commands.stacks.stepwise import StepwiseDeploy
+from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
+from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListServices, ListTasks, RemoveService
@@ -152,6 +155,8 @@ def _deploy_stepwise(
     if options.on_failure is FailurePolicy.ROLLBACK:
         hint = f"{cause.remedy}; or deploy without --on-failure"
         exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
+    if declaration.backups and cause.is_outdated:
+        exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
     stepwise = StepwiseDeploy(context, declaration)
     result = stepwise.plan(options.prune)
     _show_plan(context, declaration, result)
@@ -206,9 +211,11 @@ def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
     inventory, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
     services = [view.service.spec for view in inventory.services]
-    rules = {view.volume.name: view.volume.copies.rule for view in context.ask(ListVolumes())}
+    volumes = [view.volume for view in context.ask(ListVolumes())]
+    rules = {volume.name: volume.copies.rule for volume in volumes}
+    backups = {volume.name: volume.backup for volume in volumes if volume.backup is not None}
     try:
-        tree = build_compose_file(name, services, [view.network for view in networks], rules)
+        tree = build_compose_file(name, services, [view.network for view in networks], rules, backups)
     except ValueError as error:
         exit_with_error(str(error))
     for kind in FileKind:
@@ -240,6 +247,8 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     remaining = {
         view.service.spec.name: view.service for inventory in inventories.values() for view in inventory.services
     }
+    backed_up = _list_backed_up_volumes(context, list(remaining.values()))
+    covered = fetch_covered_volumes(context, remaining.values())
     wait = wait.start_timer()
     try:
         for group in reversed(group_by_start_order([service.spec for service in remaining.values()])):
@@ -248,10 +257,12 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     except SystemExit:
         for service in remaining.values():  # The wait failed; remove the rest without ordering rather than not at all.
             context.ask(RemoveService(service.id))
+        report_ended_backups(context, covered)
         output.note(
             f"hint: run `swarm stack rm {' '.join(names)}` again to remove the remaining networks, secrets and configs"
         )
         raise
+    report_ended_backups(context, covered)
     for inventory in inventories.values():
         for kind in FileKind:
             if names_of_kind := tuple([view.name for view in inventory.files if view.kind is kind]):
@@ -260,8 +271,22 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
             context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
     for name in inventories:
         _remove_releases(context, name, keeps_history=False)
+    if backed_up:
+        output.note(
+            f"note: volumes are kept, and the backups of {', '.join(backed_up)} continue; "
+            "`swarm volume update NAME --no-backup` stops them and keeps the existing ones"
+        )
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
+
+
+def _list_backed_up_volumes(context: Context, services: Sequence[Service]) -> list[str]:
+    """Return the names of the services' volumes that have a backup policy."""
+    names = {service.spec.name for service in services if find_local_volumes(service.spec)}
+    views = context.ask(ListVolumes()) if names else ()
+    return [
+        view.volume.name for view in views if view.volume.backup is not None and not names.isdisjoint(view.services)
+    ]
 
 
 def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> bool:

@@ -17,11 +17,13 @@ from swarm.commands.services.services import update_service_spec
 from swarm.commands.stacks.inventory import fetch_inventory
 from swarm.model.objects import Service, make_name_key
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StackFile, StepVerb
+from swarm.plan.stacks.backups import expand_backup_rules
 from swarm.plan.stacks.conflicts import find_conflicts, find_empty_volume_warnings, list_notes
-from swarm.plan.stacks.inventory import Inventory, list_stack_volumes
+from swarm.plan.stacks.inventory import Inventory, has_volumes
 from swarm.plan.stacks.specs import merge_with_stored_spec
 from swarm.plan.stacks.steps import plan_steps, resolve_declaration
 from swarm.runtime.errors import ErrorCode
+from swarm.wire.messages.backups import ListBackupTargets
 from swarm.wire.messages.control import ServiceWriteResult
 from swarm.wire.messages.networks import CreateNetworkResult
 from swarm.wire.messages.secrets import UpdateFile, UpdateFileResult
@@ -34,15 +36,14 @@ class StepwiseDeploy:
 
     def __init__(self, context: Context, declaration: StackDeclaration) -> None:
         self._context = context
-        self._declaration = declaration
         self._listed = fetch_inventory(context)
-        has_volumes = declaration.copies or declaration.volumes or list_stack_volumes(declaration)
         self._inventory = Inventory(
             tuple([view.service for view in self._listed.services]),
             tuple([view.network for view in self._listed.networks]),
             self._listed.files,
-            context.ask(ListVolumes()) if has_volumes else (),
+            context.ask(ListVolumes()) if has_volumes(declaration) else (),
         )
+        self._declaration = evolve(declaration, backups=expand_backup_rules(declaration, self._inventory))
         self._file_updates: dict[tuple[str, str], UpdateFile] = {}
 
     def plan(self, prune: bool) -> DeployResult:
@@ -50,6 +51,8 @@ class StepwiseDeploy:
         declaration = self._declaration
         if conflicts := find_conflicts(declaration, self._inventory):
             return DeployResult(problems=tuple([StackProblem(ErrorCode.INVALID.value, it.text) for it in conflicts]))
+        if targets := tuple(dict.fromkeys(rule.target for rule in declaration.backups if rule.target)):
+            self._context.ask(ListBackupTargets(targets))  # fails for an unknown target, before anything has changed
         for file in declaration.files:
             self._preview_file_update(file)
         inventory = self._inventory

@@ -37,6 +37,13 @@ _LIST_OPTIONS: _Options = {"filter": (Filter, None), **_CONTEXT_OPTIONS, "format
 _TASK_LIST_OPTIONS: _Options = {"no_trunc": (NoTrunc, False), **_LIST_OPTIONS}
 _WAIT_OPTIONS: _Options = {"detach": (Detach, False), "timeout": (Timeout, None)}
 _STALE_OPTIONS: _Options = {"stale": (Stale, False)}
+_TYPE_CHECKING_NAMES = ("Context", "WaitOptions", "StartOptions", "ConnectionOptions", "TargetOptions")
+"""The types in commands' signatures that are imported only for type checkers."""
+
+
+def _read_parameters(function: Callable[..., object]) -> Iterable[inspect.Parameter]:
+    unknown = dict.fromkeys(_TYPE_CHECKING_NAMES, object)
+    return inspect.signature(function, eval_str=True, locals=unknown).parameters.values()
 
 
 class _CommandWrapper:
@@ -54,8 +61,7 @@ class _CommandWrapper:
 
     @cached_property
     def __signature__(self) -> inspect.Signature:
-        unknown = dict.fromkeys(("Context", "WaitOptions"), object)  # Imported only for type checkers.
-        parameters = inspect.signature(self._function, eval_str=True, locals=unknown).parameters.values()
+        parameters = _read_parameters(self._function)
         return inspect.Signature(
             [*(param for param in parameters if param.name not in self._made), *self._build_options()]
         )
@@ -110,6 +116,33 @@ def pass_list_context(function: Callable[..., None]) -> _ContextCommandWrapper:
 def pass_tasks_context(function: Callable[..., None]) -> _ContextCommandWrapper:
     """Decorate a task list command like `pass_list_context`, adding `--no-trunc`."""
     return _ContextCommandWrapper(function, build_list_context, _TASK_LIST_OPTIONS)
+
+
+class _OptionGroupCommandWrapper(_CommandWrapper):
+    def __init__(self, function: Callable[..., None], name: str, build: Callable[..., object]) -> None:
+        super().__init__(function)
+        self._name, self._build = name, build
+
+    def __call__(self, **values: Any) -> None:
+        group = self._build(**{name: values.pop(name) for name in inspect.signature(self._build).parameters})
+        self._function(**values, **{self._name: group})
+
+    @cached_property
+    def __signature__(self) -> inspect.Signature:
+        parameters: list[inspect.Parameter] = []
+        for parameter in _read_parameters(self._function):
+            parameters += _read_parameters(self._build) if parameter.name == self._name else [parameter]
+        return inspect.Signature([parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in parameters])
+
+
+def add_option_group(
+    name: str, build: Callable[..., object]
+) -> Callable[[Callable[..., None]], _OptionGroupCommandWrapper]:
+    """Replace the function's parameter `name` with the options that `build` declares, at the same position in the help.
+
+    The parameter receives the result of calling `build` with the values of these options.
+    """
+    return lambda function: _OptionGroupCommandWrapper(function, name, build)
 
 
 class _ServiceFlagsCommandWrapper(_CommandWrapper):

@@ -156,9 +156,10 @@ def cp(
     archive: Annotated[bool, typer.Option("--archive", "-a", help="Archive mode (preserve file ownership)")] = False,
     socket: Socket = None,
 ) -> None:
-    """Copy files between a task and the local filesystem.
+    """Copy files between a task or volume and the local filesystem.
 
-    NAME is a service (any task), a slot such as web.2, or a task ID. The task can be on any node.
+    NAME is a service (any task), a slot such as web.2, a task ID, or volume/VOLUME for a volume that no task is using.
+    The task or volume can be on any node.
     """
     from swarm.commands.exec import copying
 

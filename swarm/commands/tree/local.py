@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from swarm.commands.tree.backup_options import CaCert, EnvFile, KnownHosts, Password, SshKey, TargetUrl
+from swarm.commands.tree.decorators import add_option_group
 from swarm.commands.tree.options import (
     GROUP_SETTINGS,
     Advertise,
@@ -29,7 +31,37 @@ from swarm.commands.tree.options import (
     now,
 )
 
+if TYPE_CHECKING:
+    from swarm.commands.local.options import StartOptions
+
 app = typer.Typer(help="", **GROUP_SETTINGS)
+
+NoWebhooks = Annotated[
+    bool, typer.Option("--no-webhooks", help="Do not restore the webhooks, so that a rehearsal posts no alerts")
+]
+
+
+def _build_new_node_options(
+    state_dir: StateDir = None,
+    listen: Listen = None,
+    advertise: Advertise = None,
+    hostname: Hostname = None,
+    label: NodeLabel = None,
+    executor: Executor = None,
+    generic_resource: GenericNodeResource = None,
+    refuse: Refuse = None,
+    docker_socket: DockerSocket = None,
+    docker_group: DockerGroup = None,
+    docker_mounts: DockerMounts = None,
+    http: Http = None,
+) -> StartOptions:
+    """Declare the options that `join` and `recover` share. The caller sets the log level."""
+    from swarm.commands.local.options import StartOptions
+
+    return StartOptions(
+        state_dir, listen, advertise, hostname, label, executor, generic_resource, "info",
+        docker_socket=docker_socket, docker_group=docker_group, docker_mounts=docker_mounts, http=http, refuse=refuse,
+    )  # fmt: skip
 
 
 @app.command()
@@ -93,6 +125,7 @@ def up(
 
 
 @app.command()
+@add_option_group("options", _build_new_node_options)
 def join(
     address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Address of any manager")],
     token: Annotated[
@@ -101,18 +134,8 @@ def join(
             "--token", help="Join token: - (standard input), @FILE or the token itself (default: SWARM_TOKEN)"
         ),
     ] = None,
-    state_dir: StateDir = None,
-    listen: Listen = None,
-    advertise: Advertise = None,
-    hostname: Hostname = None,
-    label: NodeLabel = None,
-    executor: Executor = None,
-    generic_resource: GenericNodeResource = None,
-    refuse: Refuse = None,
-    docker_socket: DockerSocket = None,
-    docker_group: DockerGroup = None,
-    docker_mounts: DockerMounts = None,
-    http: Http = None,
+    *,
+    options: StartOptions,
     detach: DetachDaemon = False,
     log_level: LogLevel = "info",
 ) -> None:
@@ -120,14 +143,11 @@ def join(
 
     To get a token, run swarm token worker or swarm token manager on any manager.
     """
-    from swarm.commands.local import daemon
-    from swarm.commands.local.options import StartOptions
+    from attrs import evolve
 
-    options = StartOptions(
-        state_dir, listen, advertise, hostname, label, executor, generic_resource, log_level,
-        docker_socket=docker_socket, docker_group=docker_group, docker_mounts=docker_mounts, http=http, refuse=refuse,
-    )  # fmt: skip
-    daemon.join_cluster(options, address, token, detach)
+    from swarm.commands.local import daemon
+
+    daemon.join_cluster(evolve(options, log_level=log_level), address, token, detach)
 
 
 @app.command()
@@ -281,9 +301,7 @@ def restore(
     advertise: Advertise = None,
     hostname: Hostname = None,
     executor: Executor = None,
-    no_webhooks: Annotated[
-        bool, typer.Option("--no-webhooks", help="Do not restore the webhooks, so that a rehearsal posts no alerts")
-    ] = False,
+    no_webhooks: NoWebhooks = False,
 ) -> None:
     """Restore a cluster from a backup, with this machine as its only manager.
 
@@ -294,6 +312,52 @@ def restore(
 
     options = StartOptions(state_dir, listen, advertise, hostname, None, executor, None, "info")
     backup.restore(options, file, passphrase, keeps_webhooks=not no_webhooks)
+
+
+@app.command()
+@add_option_group("options", _build_new_node_options)
+def recover(
+    url: TargetUrl,
+    env_file: EnvFile = None,
+    ssh_key: SshKey = None,
+    known_hosts: KnownHosts = None,
+    cacert: CaCert = None,
+    password: Password = None,
+    at: Annotated[
+        str | None,
+        typer.Option("--at", metavar="TIME", help="Use the last backups before this time, such as '2026-12-24 18:00'"),
+    ] = None,
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Never write to the backup targets, as in a rehearsal")
+    ] = False,
+    no_webhooks: NoWebhooks = False,
+    cluster_only: Annotated[
+        bool, typer.Option("--cluster-only", help="Only the managers were lost: keep the workers and their volumes")
+    ] = False,
+    *,
+    options: StartOptions,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Return once the node runs, without waiting for images and volumes")
+    ] = False,
+    log_level: LogLevel = "info",
+    format: Format = "table",
+    quiet: Quiet = False,
+) -> None:
+    """Rebuild a lost cluster, with its images and volumes, from a backup target.
+
+    This machine becomes the only node, and its daemon starts in the background. No task starts before its data is back.
+    If the command is interrupted, run it again.
+    """
+    from attrs import evolve
+
+    from swarm.commands.backups.connection import ConnectionOptions
+    from swarm.commands.local import recover
+    from swarm.ports.storage.paths import SOCKET_NAME
+
+    options = evolve(options, log_level=log_level)
+    connection = ConnectionOptions(env_file, ssh_key, known_hosts, cacert)
+    flags = recover.RecoverFlags(url, connection, password, at, read_only, not no_webhooks, cluster_only, detach)
+    recover.recover(build_context(str(options.directory / SOCKET_NAME), format, quiet), options, flags, now())
 
 
 @app.command()

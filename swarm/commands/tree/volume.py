@@ -8,7 +8,7 @@ import typer
 
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context, pass_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, now
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, build_context, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -62,6 +62,20 @@ OnLossOption = Annotated[
     typer.Option(
         metavar="wait|copy",
         help="Action if the node with the data is lost: wait (default), or start from the newest copy",
+    ),
+]
+
+BackupTarget = Annotated[
+    str | None,
+    typer.Option("--backup", metavar="TARGET", help="Target to back up to", autocompletion=completion.backup_targets),
+]
+BackupSchedule = Annotated[
+    str | None, typer.Option(metavar="CRON", help="When to back up, in UTC, or none (default: 'H 3 * * *', nightly)")
+]
+Keep = Annotated[
+    str | None,
+    typer.Option(
+        metavar="RULE", help="Latest, daily, weekly and monthly backups to keep, or all (default: 5,7d,4w,6m)"
     ),
 ]
 
@@ -133,6 +147,9 @@ def create(
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
     copy_max_age: CopyMaxAge = None,
+    backup: BackupTarget = None,
+    backup_schedule: BackupSchedule = None,
+    keep: Keep = None,
     driver: Driver = None,
     size: Size = None,
     max_size: MaxSize = None,
@@ -160,7 +177,7 @@ def create(
         "handle": handle,
         "group": group,
     }
-    wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age)
+    wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep)
     if csi.is_csi_request(driver, csi_options, wishes != local.VolumeOptions()):
         csi.create(context, name, driver or "", csi_options)
     else:
@@ -177,16 +194,91 @@ def update(
     copy_every: CopyEvery = None,
     on_loss: OnLossOption = None,
     copy_max_age: CopyMaxAge = None,
+    backup: BackupTarget = None,
+    backup_schedule: BackupSchedule = None,
+    keep: Keep = None,
+    no_backup: Annotated[bool, typer.Option("--no-backup", help="Stop backing up; existing backups are kept")] = False,
     availability: Availability = None,
 ) -> None:
-    """Update a volume's copy settings, or record where its data is after a manual move."""
+    """Update a volume's copy and backup settings, or record where its data is after a manual move."""
     from swarm.commands.volumes import csi, local
 
-    wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age)
+    wishes = local.VolumeOptions(
+        home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep, no_backup
+    )
     if availability is not None:
         csi.update(context, name, availability, wishes != local.VolumeOptions())
     else:
         local.update(context, name, wishes)
+
+
+@app.command("backup")
+@pass_context
+def back_up(context: Context, wait: WaitOptions, name: VolumeName) -> None:
+    """Back up a volume to its target now, in one snapshot with the volumes that are used together with it."""
+    from swarm.commands.backups import volumes
+
+    volumes.back_up(context, name, wait)
+
+
+@app.command("backups")
+@pass_list_context
+def list_backups(context: Context, name: VolumeName) -> None:
+    """List a volume's backups, newest first. A removed volume keeps its backups."""
+    from swarm.commands.backups import volumes
+
+    volumes.list_backups(context, name, now())
+
+
+@app.command("restore")
+@pass_context
+def restore(
+    context: Context,
+    wait: WaitOptions,
+    name: VolumeName,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Use the last backup at or before this time, such as '2026-12-24 18:00' (local time unless a zone "
+            "is given) or 3h (default: the newest backup)",
+        ),
+    ] = None,
+    backup: Annotated[
+        str | None, typer.Option(metavar="ID", help="Use this backup, as listed by `swarm volume backups`")
+    ] = None,
+    new_name: Annotated[
+        str | None,
+        typer.Option(
+            "--as",
+            metavar="NEWNAME",
+            help="Restore into a new volume and replace nothing; other volumes in the backup become NEWNAME-VOLUME",
+        ),
+    ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            help="Node to restore on (default: the primary node, or another node if that is lost)",
+            autocompletion=completion.nodes,
+        ),
+    ] = None,
+    yes: Yes = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Cancel the volume's restore and delete its download")
+    ] = False,
+) -> None:
+    """Restore a volume from a backup, together with the other volumes in that backup.
+
+    The backup is downloaded while the services run. The command then shows what will be replaced, prompts for
+    confirmation, and restarts the services on the restored data. The replaced data is kept as NAME.lost-DATE.
+    """
+    from swarm.commands.backups import restore as volume_restore
+
+    options = volume_restore.RestoreOptions(at, backup, new_name, node, yes)
+    if cancel:
+        volume_restore.cancel(context, name, options)
+    else:
+        volume_restore.restore(context, name, options, wait, now())
 
 
 @app.command("move")
@@ -229,6 +321,49 @@ def promote(
     volume_directories.promote(context, name, directory, wait, now(), is_empty=empty, is_confirmed=yes)
 
 
+@app.command("export")
+def export(
+    name: VolumeName,
+    output: Annotated[
+        str, typer.Option("--output", "-o", metavar="FILE", help="Write to a file instead of standard output")
+    ] = "-",
+    node: Annotated[
+        str,
+        typer.Option(help="Node to export from, if replicas have separate data", autocompletion=completion.nodes),
+    ] = "",
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show progress")] = False,
+    socket: Socket = None,
+) -> None:
+    """Write a consistent snapshot of a volume as a tar archive. Its tasks are paused only while the snapshot is taken."""
+    from swarm.commands.volumes import archives
+
+    archives.export_volume(build_context(socket, quiet=quiet), name, output, node)
+
+
+@app.command("import")
+@pass_context
+def import_(
+    context: Context,
+    wait: WaitOptions,
+    name: VolumeName,
+    file: Annotated[
+        str, typer.Argument(metavar="[FILE]", help="Plain or gzip tar archive, or - for standard input")
+    ] = "-",
+    node: Annotated[
+        str,
+        typer.Option(help="Node that receives the data (default: the volume's node)", autocompletion=completion.nodes),
+    ] = "",
+    yes: Yes = False,
+) -> None:
+    """Create a volume from a tar archive, or replace a volume's data and restart its tasks.
+
+    The command prompts for confirmation if the volume has data. That data is kept as the volume NAME.lost-DATE.
+    """
+    from swarm.commands.volumes import archives
+
+    archives.import_volume(context, name, file, node, wait, is_confirmed=yes)
+
+
 @app.command("prune")
 @pass_context
 def prune(
@@ -259,7 +394,7 @@ def prune(
 @app.command("rm")
 @pass_context
 def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
-    """Remove volumes that no service uses. Their data stays on the nodes.
+    """Remove volumes that no service uses. Their data stays on the nodes, and their backups stay in the target.
 
     A later service uses that data if it can run on the same node, and otherwise starts empty. A driver deletes its
     volumes and their data, unless they were adopted with --handle.

@@ -29,6 +29,7 @@ from swarm.model.states import (
 )
 from swarm.model.usage import TaskUsage
 from swarm.plan.alerts.transitions import RESOLVE_ACTION
+from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
@@ -344,6 +345,11 @@ _EVENT_STYLES: dict[str, tuple[Tone, str]] = {
     CertificateAction.ISSUE: (Tone.GOOD, "issued"),
     CertificateAction.RENEW: (Tone.GOOD, "renewed"),
     CertificateAction.SET: (Tone.GOOD, "set"),
+    BackupAction.RESTORE: (Tone.GOOD, "restored"),
+    BackupAction.RESTORE_FAIL: (Tone.BAD, "not restored"),
+    BackupAction.CHECK: (Tone.IDLE, "checked"),
+    BackupAction.CHECK_FAIL: (Tone.BAD, "failed its check"),
+    BackupAction.MAINTENANCE_FAIL: (Tone.BAD, "not cleaned up"),
     VolumeAction.CONFLICT: (Tone.BAD, "has a conflict"),
     VolumeAction.RESOLVE: (Tone.GOOD, "conflict resolved"),
     VolumeAction.FOLLOW: (Tone.WAITING, "has newer data"),

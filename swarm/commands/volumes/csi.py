@@ -21,7 +21,7 @@ def is_csi_request(driver: str | None, csi_options: Mapping[str, object], has_lo
         exit_with_usage_error(f"--{given.replace('_', '-')} requires --driver NAME")
     if driver is not None and has_local_options:
         exit_with_usage_error(
-            "--home and --copies apply only to volumes on the nodes' own disks, and cannot be used with --driver"
+            "--home, --copies and --backup apply only to volumes on the nodes' own disks, and cannot be used with --driver"
         )
     return driver is not None
 

@@ -117,7 +117,7 @@ def promote(
     view = context.ask(PromoteDirectory(name, directory, is_empty, None if chosen is None else chosen.token))
     if not wait.detach:
         names = [name, *(other.volume.name for other in companions)]
-        _poll_until_done(lambda: _describe_pending_promotions(context, names), wait, "the promotion", name)
+        wait_for_promotions(context, names, wait, "the promotion")
         view = context.ask(InspectVolume(name))
     state = "is being promoted on" if any(primary.promotion for primary in view.volume.homes) else "is on"
     context.show(view, [name], lambda: output.print_lines([f"{name} {state} {', '.join(view.homes)}"]))
@@ -225,6 +225,11 @@ def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]
                 f"{primary.hostname} is down but not fenced. If the node is only partitioned, its tasks still "
                 f"write to the old primary. Switch it off and run `swarm node fence {primary.hostname}` first"
             )
+
+
+def wait_for_promotions(context: Context, names: Sequence[str], wait: WaitOptions, operation: str) -> None:
+    """Show progress until the volumes have their new primary directories. Exit if that fails or takes too long."""
+    _poll_until_done(lambda: _describe_pending_promotions(context, names), wait, operation, names[0])
 
 
 def _describe_pending_promotions(context: Context, names: Sequence[str]) -> str:

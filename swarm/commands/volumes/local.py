@@ -19,6 +19,7 @@ from swarm.commands.common.context import (
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes import csi
+from swarm.commands.volumes.backup_status import build_backup_fields, format_backup_column
 from swarm.commands.volumes.directories import POLL_INTERVAL_S, fetch_directories, format_directories
 from swarm.model.ids import NodeId
 from swarm.model.specs import Replicated
@@ -47,6 +48,7 @@ only because the other node has not been notified yet.
 
 def list_volumes(context: Context, stale: bool, now: float) -> None:
     views = context.ask(ListVolumes(stale=stale))
+    has_backup_column = context.is_template or any(view.backups for view in views)
 
     def build_row(view: VolumeView) -> tuple[str, ...]:
         created = f"{output.format_age(now, view.volume.created_at)} ago"
@@ -57,14 +59,18 @@ def list_volumes(context: Context, stale: bool, now: float) -> None:
             ", ".join(view.services),
             _format_replicas(view, now),
             created,
+            *([format_backup_column(view, now)] if has_backup_column else []),
         )
 
-    columns = "NAME", "ON", "SERVICES", "COPIES", "CREATED"
+    columns = "NAME", "ON", "SERVICES", "COPIES", "CREATED", *(["BACKUP"] if has_backup_column else [])
     listing.show_list(context, views, Listing(columns, partial(map, build_row), _get_volume_name, FILTER_KEYS))
     if blocked := [view.volume.name for view in views if view.problem and not context.quiet and not context.json]:
         output.note(
             f"note: tasks that mount a blocked volume cannot start; see `swarm volume inspect {' '.join(blocked)}`"
         )
+    if not context.quiet and not context.json:
+        for text in dict.fromkeys(status.problems[0] for view in views for status in view.backups if status.problems):
+            output.note(f"note: {text}")
 
 
 def _format_replicas(view: VolumeView, now: float) -> str:
@@ -162,6 +168,7 @@ def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
             else lost.error or f"volume {lost.name}, once the node comes back"
         )
         yield "Earlier data", f"on {lost.hostname or lost.node_id}: {text}"
+    yield from build_backup_fields(view, now)
     yield "Created", output.format_time(view.volume.created_at)
 
 
@@ -174,10 +181,18 @@ class VolumeOptions:
     copy_every: str | None = None
     on_loss: str | None = None
     copy_max_age: str | None = None
+    backup: str | None = None
+    backup_schedule: str | None = None
+    keep: str | None = None
+    no_backup: bool = False
 
 
 def update(context: Context, name: str, options: VolumeOptions, *, may_create: bool = False) -> None:
-    """Set a volume's primary nodes and its replication rule."""
+    """Set a volume's primary nodes, its replication rule and its backup policy."""
+    from swarm.commands.backups import volumes as backups  # `volume ls` does not need it
+
+    backup_options = backups.BackupOptions(options.backup, options.backup_schedule, options.keep, options.no_backup)
+    policy_request = backups.build_policy_request(name, backup_options, may_create=may_create or bool(options.homes))
     every_s = None if options.copy_every is None else parse_duration_flag("--copy-every", options.copy_every)
     copies = (
         options.copies,
@@ -186,11 +201,16 @@ def update(context: Context, name: str, options: VolumeOptions, *, may_create: b
     )
     max_age_s = None if options.copy_max_age is None else parse_duration_flag("--copy-max-age", options.copy_max_age)
     changes_rule = copies != (None, None, None) or max_age_s is not None
-    if not options.homes and not changes_rule and not may_create:
-        exit_with_usage_error("nothing to change: specify --home, --copies, --copy-every, --copy-max-age or --on-loss")
+    if not options.homes and not changes_rule and not may_create and policy_request is None:
+        exit_with_usage_error(
+            "nothing to change: specify --home, --copies, --copy-every, --copy-max-age, --on-loss or --backup"
+        )
+    # Set the policy first, so that the likeliest error, an unknown target, occurs before anything has changed.
+    if policy_request is not None:
+        view = context.ask(policy_request)
     if options.homes:
         view = context.ask(UpdateVolume(name, tuple(options.homes)))
-    if not options.homes or changes_rule:
+    if changes_rule or (not options.homes and policy_request is None):
         view = context.ask(SetVolumeReplication(name, *copies, may_create=may_create, max_age_s=max_age_s))
     if max_age_s and view.volume.copies.rule.max_age_s is None:
         exit_with_error(
@@ -199,7 +219,10 @@ def update(context: Context, name: str, options: VolumeOptions, *, may_create: b
     where = f"is on {', '.join(view.homes)}" if view.homes else "will be created where its first task runs"
     rule = view.volume.copies.rule
     copied = f", and copied to {rule.count} other node{'s' * (rule.count > 1)} every {_format_duration(rule.every_s)}"
-    context.show(view, [name], lambda: output.print_lines([f"{name} {where}{copied if rule.count else ''}"]))
+    lines = [f"{name} {where}{copied if rule.count else ''}"]
+    if policy_request is not None:
+        lines.append(backups.describe_policy(name, view.volume.backup))
+    context.show(view, [name], lambda: output.print_lines(lines))
 
 
 def _format_duration(seconds: float) -> str:
@@ -298,6 +321,10 @@ def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
         for primary in view.homes:
             output.note(
                 f"the data stays on {primary}: to delete it, run `docker volume rm {view.volume.name}` on that node"
+            )
+        if view.volume.backup is not None:
+            output.note(
+                f"its backups stay in {view.volume.backup.target}: see `swarm volume backups {view.volume.name}`"
             )
     removed_names = list(map(_get_volume_name, views))
     context.show(views, removed_names)

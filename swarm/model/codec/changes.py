@@ -21,6 +21,9 @@ import msgpack
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, Delete, Transaction, Update
 from swarm.model.codec.columns import get_column_codec
@@ -65,6 +68,10 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     HostCertificate,
     AcmeAccount,
     AcmeRateBucket,
+    BackupTarget,
+    BackupRepository,
+    Backup,
+    BackupOperation,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

@@ -21,6 +21,7 @@ from swarm.model.failures import TaskFailure
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.store.backup_table import BACKUP_KINDS, BackupObject
 from swarm.model.store.tables import StoreTables
 from swarm.model.store.task_changes import (
     apply_advance,
@@ -178,5 +179,7 @@ class Store(StoreTables):
             self.stacks.put_release(cast("Release | None", before), cast("Release | None", after))
         elif kind is Kind.STACK_PART:
             self._put_stack_part(cast("StackPart | None", before), cast("StackPart | None", after))
+        elif kind in BACKUP_KINDS.values():
+            self.backups.put(cast("BackupObject | None", before), cast("BackupObject | None", after))
         else:
             self._cluster = cast("Cluster | None", after)

@@ -15,6 +15,9 @@ from attrs import evolve
 
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.codec.construct import make_copier
@@ -28,6 +31,7 @@ from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.backup_table import BACKUP_KINDS, BackupTable
 from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
@@ -66,6 +70,7 @@ class StoreTables:
         "_version",
         "alerts",
         "audit",
+        "backups",
         "certificates",
         "failures",
         "files",
@@ -82,6 +87,7 @@ class StoreTables:
         self.shared = SharedSpecs()
         self.alerts = AlertTable()
         self.audit = AuditTable()
+        self.backups = BackupTable()
         self.certificates = CertificateTable()
         self.failures = FailureTable()
         self.files = FileTable()
@@ -261,6 +267,8 @@ class StoreTables:
             return self.alerts.get(id)
         if kind is Kind.WEBHOOK:
             return self.alerts.get_webhook(id)
+        if kind in BACKUP_KINDS.values():
+            return self.backups.get(kind, id)
         if kind is Kind.AUDIT:
             return None  # no change can address a page
         # The remaining kind is a revision, whose key is `SERVICE_ID.NUMBER`.
@@ -452,6 +460,7 @@ class StoreTables:
         rows += self.stacks.dump()
         rows += [*self.alerts.all(), *self.alerts.list_webhooks()]
         rows += [*self.certificates.list_accounts(), *self.certificates.list_buckets(), *self.certificates.all()]
+        rows += self.backups.dump()
         rows += self.audit.list_pages()
         return rows
 
@@ -505,6 +514,8 @@ class StoreTables:
                     self.certificates.put_account(None, stored)
                 case AcmeRateBucket():
                     self.certificates.put_bucket(None, stored)
+                case BackupTarget() | BackupRepository() | Backup() | BackupOperation():
+                    self.backups.put(None, stored)
                 case AuditPage():
                     self.audit.load(stored)
 

@@ -47,6 +47,7 @@ from swarm.model.objects import (
 from swarm.model.placement.resources import HostPort
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.store.backup_table import BACKUP_KINDS
 from swarm.model.store.references import list_references
 from swarm.model.store.route_checks import find_proxy_port_conflicts, find_route_port_conflicts, find_unseen_revision
 from swarm.model.store.tables import StoreTables
@@ -85,6 +86,7 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     HostCertificate: Kind.CERTIFICATE,
     AcmeAccount: Kind.ACME_ACCOUNT,
     AcmeRateBucket: Kind.ACME_BUCKET,
+    **BACKUP_KINDS,
 }
 
 _IMMUTABLE_KIND_HINTS = {

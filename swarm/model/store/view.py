@@ -17,6 +17,7 @@ from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
+from swarm.model.store.backup_table import BackupTable
 from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.image_table import ImagePlatformTable
@@ -49,6 +50,11 @@ class StoreView(Protocol):
     @property
     def audit(self) -> AuditTable:
         """The audit log."""
+        ...
+
+    @property
+    def backups(self) -> BackupTable:
+        """The backup targets, their repositories, and the backups and operations of each repository."""
         ...
 
     @property

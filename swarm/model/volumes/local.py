@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.backups.policy import BackupPolicy
+from swarm.model.backups.recovery import VolumeRecovery
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import VolumeMovePhase
 from swarm.model.union_tags import union_tag
@@ -150,6 +152,10 @@ class Volume:
     """The time at which the last update to the volume was proposed, used as the timestamp of its events. The store
     actor sets it only once the volume has on-disk markers.
     """
+    backup: BackupPolicy | None = None
+    """The volume's backup settings. They also cover the volumes that are used together with it."""
+    recovery: VolumeRecovery | None = None
+    """The volume's progress after `swarm recover`. Until the data is back, `homes` has a single entry without a node."""
 
     @property
     def id(self) -> str:

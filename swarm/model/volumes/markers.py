@@ -181,6 +181,10 @@ class PromotionSource(StrEnum):
     """
     EMPTY = "empty"
     """An empty directory. Any existing data in its place is quarantined."""
+    STAGED = "staged"
+    """The data of a restore or an import, which the node has staged under the ID in `VolumePromotion.location`. Any
+    existing data in its place is quarantined.
+    """
 
 
 @frozen(weakref_slot=False)

@@ -27,8 +27,8 @@ def find_linked_foreign_volume(view: StoreView, user: User, names: Iterable[str]
 def find_newly_replicated_volume(
     view: StoreView, user: User, id: ServiceId, spec: ServiceSpec, old_spec: ServiceSpec | None
 ) -> str:
-    """Return the name of another stack's volume that would come under an additional replication rule if `spec` were
-    applied. Return an empty string if there is none.
+    """Return the name of another stack's volume that would come under an additional replication rule or backup policy
+    if `spec` were applied. Return an empty string if there is none.
     """
     if find_local_volumes(spec) <= (frozenset() if old_spec is None else find_local_volumes(old_spec)):
         return ""
@@ -36,7 +36,9 @@ def find_newly_replicated_volume(
     names = {name for slot in slots for name in expand_volume_names(spec, id, slot)}
     linked = find_colocated_names(view, names)
     replicated = {
-        volume.name for volume in filter(None, map(view.volumes.get_by_name, linked)) if volume.copies.rule.count
+        volume.name
+        for volume in filter(None, map(view.volumes.get_by_name, linked))
+        if volume.copies.rule.count or volume.backup is not None
     }
     pending = {name for name in linked if not owns_name(user, name)} if replicated else set()
     while pending:  # `spec` merges groups that are separate so far; check each group that has a foreign volume

@@ -359,4 +359,4 @@ CONDITIONS: Final[Mapping[str, Callable[[StoreView, str, Instant], Evaluation]]]
     AlertKind.RENEWAL_FAILED: evaluate_renewal,
     AlertKind.CERTIFICATE_EXPIRING: evaluate_expiry,
 }
-"""The condition of each kind of alert. It takes the store key of the object to evaluate."""
+"""The condition of each kind of alert, except those in `backups.py`. It takes the store key of the object to evaluate."""

@@ -28,6 +28,13 @@ from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import ALERTS_VERSION
+from swarm.plan.alerts.backups import (
+    ALL_BACKUPS_KEY,
+    BACKUP_CONDITIONS,
+    BACKUP_SCOPE,
+    expand_backup_scope,
+    list_backup_scopes,
+)
 from swarm.plan.alerts.conditions import CONDITIONS, Evaluation, Healthy, Problem
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
@@ -46,6 +53,7 @@ TAKEOVER_DELAY_S = 10.0
 """Seconds for which a new leader observes a result before it acts on a resumed timer. The store may be out of date until
 the nodes have found the leader.
 """
+_ALL_CONDITIONS = {**CONDITIONS, **BACKUP_CONDITIONS}
 _NODE_TASKS = "node-tasks"
 """The prefix of a key that stands for all services that have a task on a node."""
 _ALL_PROXIES = "all-proxies/"
@@ -86,7 +94,10 @@ class AlertsPlanner:
         """Return the initial memory and the keys of all objects, including removed ones that still have a firing alert."""
         objects = (*view.nodes(), *view.services(), *view.stacks.all(), *view.volumes.all(), *view.certificates.all())
         keys = [key for object in objects for key in _list_object_keys(object)]
-        keys += [f"{alert.kind}/{alert.object_id}" for alert in view.alerts.list_firing() if alert.kind in CONDITIONS]
+        keys += [
+            f"{alert.kind}/{alert.object_id}" for alert in view.alerts.list_firing() if alert.kind in _ALL_CONDITIONS
+        ]
+        keys += [ALL_BACKUPS_KEY] if view.backups.list_targets() else []
         return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), keys
 
     def dirty(self, event: Event, memory: AlertsMemory) -> Iterable[str]:
@@ -103,7 +114,7 @@ class AlertsPlanner:
         keys = _list_object_keys(object)
         if isinstance(object, Node) and _is_down(event.before) != _is_down(event.after):
             return (*keys, f"{_NODE_TASKS}/{object.id}")
-        keys += _list_dependent_ingress_keys(event)
+        keys += (*_list_dependent_ingress_keys(event), *list_backup_scopes(event))
         # A job that has just lost its schedule may still have a firing alert.
         return (*keys, *_list_object_keys(event.before)) if isinstance(object, Service) else keys
 
@@ -129,10 +140,13 @@ class AlertsPlanner:
             if key == _ALL_CERTIFICATES:
                 again |= {it: None for certificate in view.certificates.all() for it in _list_object_keys(certificate)}
                 continue
+            if kind == BACKUP_SCOPE:
+                again |= dict.fromkeys(expand_backup_scope(view, id))
+                continue
             if id in memory.quarantined_ids:
                 continue
             with working_on(id):
-                result = CONDITIONS[kind](view, id, now)
+                result = _ALL_CONDITIONS[kind](view, id, now)
             if isinstance(result, Healthy) and result.running_task_id:
                 memory.running_task_ids[key] = result.running_task_id
             else:

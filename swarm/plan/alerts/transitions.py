@@ -23,6 +23,10 @@ _OBJECT_TYPES: Final[Mapping[str, str]] = {
     AlertKind.INGRESS_DOWN: "node",
     AlertKind.RENEWAL_FAILED: "host",
     AlertKind.CERTIFICATE_EXPIRING: "host",
+    AlertKind.BACKUP_FAILED: "backup",
+    AlertKind.BACKUP_OVERDUE: "backup",
+    AlertKind.BACKUP_CHECK_FAILED: "backup",
+    AlertKind.BACKUP_MAINTENANCE_FAILED: "backup",
 }
 
 

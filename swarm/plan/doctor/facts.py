@@ -48,6 +48,7 @@ class Check(StrEnum):
     ACCESS = "access"
     INGRESS = "ingress"
     ROUTE = "route"
+    BACKUP = "backup"
 
 
 @frozen
@@ -173,7 +174,7 @@ class MachineFacts:
     networks: tuple[int, ...] = ()
     """The numbers of the networks that the node is attached to."""
     missing: tuple[str, ...] = ()
-    """The networking tools that are required but not installed."""
+    """The programs for networks and backups that are not installed."""
     has_engine: bool = True
     """True if a container engine is or was installed. A host without an engine runs only plain processes, which the
     doctor does not treat as a problem.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.model.backups.targets import IMAGES_REPOSITORY, build_repository_id
 from swarm.model.image import format_image_name
 from swarm.model.objects import Node
 from swarm.model.specs import ContainerSpec, ServiceSpec
@@ -33,17 +34,25 @@ def has_cluster_image(view: StoreView, spec: ServiceSpec) -> bool:
 
 
 def is_image_lost(view: StoreView, image: str) -> bool:
-    """Return True if the image was distributed by the nodes, and no node has it anymore.
+    """Return True if the image was distributed by the nodes, and neither a node nor a backup target has it anymore.
 
     The reference alone does not show whether a registry has the image, so the answer relies on the stored revisions.
     """
-    return not _is_image_hosted(view, image) and any(
+    if _is_image_hosted(view, image) or _has_image_backup(view, image):
+        return False
+    return any(
         revision.has_cluster_image
         and isinstance(revision.spec.task.runtime, ContainerSpec)
         and revision.spec.task.runtime.image == image
         for service in view.services()
         for revision in view.revisions_of(service.id)
     )
+
+
+def _has_image_backup(view: StoreView, image: str) -> bool:
+    digest = image.partition("@")[2]
+    repositories = [build_repository_id(target.name, IMAGES_REPOSITORY) for target in view.backups.list_targets()]
+    return any(digest in backup.images for id in repositories for backup in view.backups.list_backups(id))
 
 
 def _is_image_hosted(view: StoreView, image: str) -> bool:

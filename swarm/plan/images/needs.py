@@ -68,7 +68,7 @@ def normalize_image_reference(image: str) -> str:
 def filter_needed_references(view: StoreView, references: Collection[str]) -> set[str]:
     """Return the image references that a stored revision uses, including those of registry images."""
     runtimes = [revision.spec.task.runtime for service in view.services() for revision in view.revisions_of(service.id)]
-    runtimes += [spec.task.runtime for _, spec in _iter_release_specs(view)]
+    runtimes += [spec.task.runtime for _, spec in iter_release_specs(view)]
     return {normalize_image_reference(runtime.image) for runtime in runtimes if isinstance(runtime, ContainerSpec)} & {
         *references
     }
@@ -83,7 +83,7 @@ def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
             runtime = revision.spec.task.runtime
             if isinstance(runtime, ContainerSpec) and (digest := extract_digest(runtime.image)):
                 consumers[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
-    for release, spec in _iter_release_specs(view):
+    for release, spec in iter_release_specs(view):
         runtime = spec.task.runtime
         digest = extract_digest(runtime.image) if isinstance(runtime, ContainerSpec) else ""
         if digest and all(need.service != spec.name for need in consumers[digest]):
@@ -91,7 +91,7 @@ def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
     return consumers
 
 
-def _iter_release_specs(view: StoreView) -> Iterator[tuple[Release, ServiceSpec]]:
+def iter_release_specs(view: StoreView) -> Iterator[tuple[Release, ServiceSpec]]:
     """Yield each spec that a running release will deploy or that a stack rollback may restore, with its newest release."""
     for stack in view.stacks.all():
         releases = {id: release for release in view.stacks.list_releases(stack.name) for id in release.parts}

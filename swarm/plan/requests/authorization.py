@@ -20,6 +20,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
 from swarm.model.versions import ACCESS_CONTROL_VERSION
 from swarm.model.volumes.replicas import ReplicationPolicy
+from swarm.plan.access.backups import authorize_policy_change
 from swarm.plan.access.requirements import describe_image_refusal
 from swarm.plan.access.revisions import choose_confinement, find_refused_requirements, find_root_access
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
@@ -110,6 +111,7 @@ def _authorize_object_changes(view: StoreView, user: User, transaction: Transact
             require_name_ownership(user, change.object.spec.name)
         elif isinstance(change, Create | Update) and isinstance(change.object, Volume):
             _authorize_replication_change(view, user, change.object)
+            authorize_policy_change(view, user, change.object)
         elif isinstance(change, Delete) and change.kind is Kind.SERVICE:
             require_name_ownership(user, find_service(view, change.id).spec.name)
 
@@ -145,13 +147,13 @@ def _authorize_replication_change(view: StoreView, user: User, volume: Volume) -
 def _refuse_replication(user: User, foreign_volume: str) -> None:
     if foreign_volume:
         text = (
-            f"{user.name} may not make this change: the change would affect the copies of volume {foreign_volume} "
-            "of another stack"
+            f"{user.name} may not make this change: the change would affect the copies or backups of volume "
+            f"{foreign_volume} of another stack"
         )
         raise SwarmError(
             ErrorCode.DENIED,
             text,
-            {"hint": "volumes mounted by the same service share their copy settings; ask an admin"},
+            {"hint": "volumes mounted by the same service share their copy and backup settings; ask an admin"},
         )
 
 

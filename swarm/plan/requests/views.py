@@ -8,11 +8,32 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.ids import FileNumber, Instant, NodeId
+from swarm.model.backups.policy import BackupPolicy
+from swarm.model.backups.repositories import Backup
+from swarm.model.ids import NEVER, FileNumber, Instant, NodeId
 from swarm.model.objects import Network, Service, Volume
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind, NodeState
 from swarm.model.volumes.csi import CsiVolume
+
+
+@frozen
+class BackupStatus:
+    """The state of a volume's backups in one target."""
+
+    target: str
+    volumes: tuple[str, ...] = ()
+    """The volumes that are backed up together, including this one."""
+    policies: tuple[BackupPolicy, ...] = ()
+    """The distinct policies of these volumes that name the target."""
+    latest: Backup | None = None
+    checked_at: Instant = NEVER
+    is_running: bool = False
+    is_read_only: bool = False
+    problem_kinds: tuple[str, ...] = ()
+    """The `BackupProblemKind` values that apply. Later releases may add other values."""
+    problems: tuple[str, ...] = ()
+    """The descriptions of the problems."""
 
 
 @frozen
@@ -37,6 +58,8 @@ class VolumeView:
     """The reason no task may start with the volume. Empty if tasks may start."""
     remedy: str = ""
     """The action that an operator can take to fix `problem`. Empty if waiting is enough."""
+    backups: tuple[BackupStatus, ...] = ()
+    """The state of the backups in each target. Only the replies to `ListVolumes` and `InspectVolume` have it."""
 
 
 @frozen

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import IdGenerator, Instant
+from swarm.model.ids import NEVER, IdGenerator, Instant
 from swarm.model.objects import Revision, Volume, VolumePrimary
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import ReplicatedJob
@@ -24,6 +24,8 @@ from swarm.model.volumes.replicas import (
     FailoverPolicy,
     ReplicationPolicy,
 )
+from swarm.plan.backups.restores import cancel_restore, list_unfinished_restores
+from swarm.plan.backups.retention import protect_shared_backups
 from swarm.plan.requests.csi_volumes import build_csi_volume_removal, build_csi_volume_view
 from swarm.plan.requests.in_use import find_potential_consumers
 from swarm.plan.requests.lookup import find_node
@@ -115,12 +117,12 @@ def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids:
 
 
 def remove_volumes(
-    view: StoreView, names: Iterable[str], force: bool = False
+    view: StoreView, names: Iterable[str], force: bool = False, *, now: Instant = NEVER
 ) -> tuple[tuple[VolumeView, ...], Transaction]:
     """Return the volumes and the transaction that removes them. Raises PRECONDITION if a service uses any of them.
 
     For a local volume, only the cluster's record is removed. A CSI volume is also deleted by its plugin, unless `force`
-    is set.
+    is set. Restores into the volumes are canceled as of `now`.
     """
     volume_views = [find_volume_view(view, name) for name in dict.fromkeys(names)]
     used = [entry for entry in volume_views if entry.services]
@@ -135,7 +137,12 @@ def remove_volumes(
             if csi_volume is None
             else [build_csi_volume_removal(csi_volume, force)]
         )
-    return tuple(volume_views), tuple(changes)
+    # A confirmed restore would bring the volume back, or replace the data of the next service that uses its name.
+    removed = {entry.volume.name for entry in volume_views}
+    for operation in list_unfinished_restores(view):
+        if shared := sorted(removed.intersection(operation.destinations)):
+            changes += cancel_restore(view, operation, f"volume {shared[0]} was removed; no data was replaced", now)
+    return tuple(volume_views), (*changes, *protect_shared_backups(view, removed, now))
 
 
 def _mark_volume_unlisted(volume: Volume) -> Volume:

@@ -28,6 +28,7 @@ from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules, 
 from swarm.plan.ingress.rollback import keep_current_routes
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes, find_author
+from swarm.plan.requests.backup_policies import set_backup_policy
 from swarm.plan.requests.csi_volumes import create_csi_volume
 from swarm.plan.requests.networks import build_network
 from swarm.plan.requests.refusals import require_name_ownership, require_stack_ownership
@@ -40,6 +41,7 @@ from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
 from swarm.plan.services.revise import revise_service
 from swarm.plan.stacks.access_rules import find_lost_operator_rules, iter_rule_followers
+from swarm.plan.stacks.declarations import BACKUP_STEP_KIND
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
 from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
@@ -201,6 +203,8 @@ def _build_resource_changes(
         return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
     if step.kind == "volume":
         return set_replication_rule(view, next(it for it in declaration.copies if it.name == name), ctx.now), ()
+    if step.kind == BACKUP_STEP_KIND:
+        return set_backup_policy(view, next(it for it in declaration.backups if it.name == name), ctx.now), ()
     file = next(it for it in declaration.files if (it.kind.value, it.name) == (step.kind, name))
     return _build_file_changes(view, ctx, step, file), ()
 

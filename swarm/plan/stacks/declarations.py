@@ -18,6 +18,8 @@ STACK_OBJECTS_MAX = 2_000
 """The maximum number of objects in a declaration. The steps of a release and of its rollback must fit in one Raft entry."""
 STACK_BYTES_MAX = 32 * 1024 * 1024
 """The maximum encoded size of a declaration, including the content of its secrets and configs."""
+BACKUP_STEP_KIND = "backup-policy"
+"""The `ReleaseStep.kind` of a change to a volume's backup policy."""
 
 
 def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaration]:
@@ -28,6 +30,7 @@ def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaratio
     yield from (StackDeclaration(name, services=(spec,)) for spec in declaration.services)
     yield from (StackDeclaration(name, copies=(rule,)) for rule in declaration.copies)
     yield from (StackDeclaration(name, volumes=(volume,)) for volume in declaration.volumes)
+    yield from (StackDeclaration(name, backups=(rule,)) for rule in declaration.backups)
     if declaration.needs or declaration.left_out:
         yield StackDeclaration(name, needs=declaration.needs, left_out=declaration.left_out)
 
@@ -43,6 +46,7 @@ def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDec
         tuple(chain.from_iterable(fragment.left_out for fragment in fragments)),
         tuple(chain.from_iterable(fragment.copies for fragment in fragments)),
         tuple(chain.from_iterable(fragment.volumes for fragment in fragments)),
+        tuple(chain.from_iterable(fragment.backups for fragment in fragments)),
     )
 
 
@@ -82,6 +86,7 @@ def _list_objects(declaration: StackDeclaration) -> Iterator[tuple[str, str, Lab
     yield from (("service", spec.name, spec.labels) for spec in declaration.services)
     yield from (("volume", rule.name, None) for rule in declaration.copies)
     yield from (("volume", volume.name, None) for volume in declaration.volumes)
+    yield from ((BACKUP_STEP_KIND, rule.name, None) for rule in declaration.backups)
 
 
 def find_declaration_problem(declaration: StackDeclaration) -> str:

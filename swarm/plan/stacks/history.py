@@ -290,7 +290,7 @@ def delete_stack(view: StoreView, name: str) -> Transaction:
     """Return the transaction that deletes a stack's history. It is empty if there is nothing to delete.
 
     The stack object says who owns the name, so it stays for as long as it claims anything: a labeled object, or a volume
-    or unlabeled object that is named after it, such as an external secret.
+    or unlabeled object that is named after it, such as an external secret. The backups of a removed volume count too.
     """
     stack, releases = view.stacks.get(name), view.stacks.list_releases(name)
     if stack is None:
@@ -311,4 +311,5 @@ def _list_unlabeled_names(view: StoreView) -> Iterator[str]:
     yield from (network.name for network in view.networks.all() if STACK_LABEL not in network.labels)
     yield from (file.name for file in view.files.all() if STACK_LABEL not in file.labels)
     yield from (volume.name for volume in view.volumes.all())
+    yield from (name for repository in view.backups.list_repositories() for name in repository.volumes)
     yield from (volume.id for volume in view.volumes.of_drivers.all())

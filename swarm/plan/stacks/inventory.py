@@ -84,12 +84,11 @@ def read_inventory(
         if progress.running < progress.desired or is_updating(service):
             unfinished.add(service.spec.name)
         yield
-    has_volumes = declaration.copies or declaration.volumes or list_stack_volumes(declaration)
     return Inventory(
         tuple({service.id: service for service in (*members, *named)}.values()),
         tuple(filter(None, map(view.networks.get_by_name, network_names))),
         tuple(files.values()),
-        list_volume_views(view) if has_volumes else (),
+        list_volume_views(view) if has_volumes(declaration) else (),
         frozenset(changed_files),
         stale,
         frozenset([service.spec.name for service in members if needs_retry(view, service)]),
@@ -120,6 +119,11 @@ def has_same_content(file: StackFile | ClusterFile, other: ClusterFile | None) -
 def is_updating(service: Service) -> bool:
     """Return True if a rolling update or rollback of the service is in progress."""
     return service.update_status is not None and service.update_status.state in ACTIVE_UPDATE_STATES
+
+
+def has_volumes(declaration: StackDeclaration) -> bool:
+    """Return True if the declaration's inventory must list the cluster's volumes."""
+    return bool(declaration.copies or declaration.volumes or declaration.backups or list_stack_volumes(declaration))
 
 
 def list_stack_volumes(declaration: StackDeclaration) -> list[str]:

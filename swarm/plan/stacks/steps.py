@@ -20,6 +20,7 @@ from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVer
 from swarm.model.states import PAUSED_UPDATE_STATES, PortProtocol
 from swarm.model.store.route_checks import list_occupied_tcp_ports
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy
+from swarm.plan.stacks.backups import expand_backup_rules, plan_backup_steps
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, is_updating
 from swarm.plan.stacks.jobs import find_awaited_names, is_unscheduled_job
 from swarm.plan.stacks.routes import order_route_moves, spread_access_rules
@@ -33,7 +34,8 @@ RestoreHiddenFields: TypeAlias = Callable[[ServiceSpec, Service], ServiceSpec]
 def resolve_declaration(
     declaration: StackDeclaration, inventory: Inventory, restore: RestoreHiddenFields = lambda spec, service: spec
 ) -> StackDeclaration:
-    """Return the declaration with each existing service's spec completed from the stored spec.
+    """Return the declaration with each existing service's spec completed from the stored spec, and with one backup rule
+    for each volume.
 
     Operational state stays as declared. It may change before the step is applied, so it is merged only then.
     """
@@ -46,7 +48,8 @@ def resolve_declaration(
         merged = merge_with_stored_spec(service.spec, spec, inventory.stale.get(spec.name, ()))
         return evolve(restore(merged, service), mode=spec.mode, schedule=spec.schedule)
 
-    return evolve(declaration, services=tuple(map(resolve, spread_access_rules(declaration).services)))
+    services = tuple(map(resolve, spread_access_rules(declaration).services))
+    return evolve(declaration, services=services, backups=expand_backup_rules(declaration, inventory))
 
 
 def plan_steps(
@@ -74,8 +77,10 @@ def plan_steps(
         )
         for service in obsolete
     ]
+    backups = list(plan_backup_steps(declaration, inventory))
     steps = [
         *_plan_resource_steps(declaration, inventory, outsiders),
+        *(step for step in backups if step.stage is StepStage.RESOURCES),
         # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
         *_plan_replication_steps(declaration, inventory, StepStage.RESOURCES),
         *(step for step in removals if step.stage is StepStage.SERVICES),
@@ -86,7 +91,7 @@ def plan_steps(
         *order_route_moves(steps, {spec.name: spec for spec in declaration.services}, stored),
         *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted(outsiders)),
         *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
-        *(step for step in removals if step.stage is StepStage.CLEANUP),
+        *(step for step in (*backups, *removals) if step.stage is StepStage.CLEANUP),
     )
 
 

@@ -30,6 +30,7 @@ from swarm.plan.requests.transactions import find_commit_error
 from swarm.plan.slices import Slices
 from swarm.plan.stacks import history
 from swarm.plan.stacks.apply import StepContext, build_step_transaction
+from swarm.plan.stacks.backups import describe_coverage_loss, read_backup_coverage
 from swarm.plan.stacks.conflicts import (
     Conflict,
     find_conflicts,
@@ -184,7 +185,9 @@ def _validate(
     if scratch.stacks.get(draft.stack) is None:  # the steps are authorized with the stack's creator on record
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
+    coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
+    warnings += describe_coverage_loss(coverage, (yield from read_backup_coverage(scratch, ctx.now)), steps)
 
     # A running release is joined if it has nothing left to apply. Otherwise it would go on to deploy another version.
     running = scratch.stacks.get_running_release(draft.stack)

@@ -33,8 +33,14 @@ from swarm.plan.volumes.directories import (
     is_unmanaged_volume,
 )
 from swarm.plan.volumes.placement import describe_move_or_failover, find_usable_primaries, may_add_primary
-from swarm.plan.volumes.readiness import check_restore_verification, find_unreported_nodes, find_volume_problem
+from swarm.plan.volumes.readiness import (
+    check_restore_verification,
+    find_unreported_nodes,
+    find_volume_problem,
+    is_swap_unsupported,
+)
 from swarm.plan.volumes.reconcile import create_unlisted_volume, reconcile_volume, replace_directories
+from swarm.plan.volumes.slot_backups import inherit_backup_policy
 
 
 @frozen
@@ -87,7 +93,7 @@ def admit_task(
         reports += build_volume_transaction(stored, volume)
         reason = _find_wait_reason(view, volume, node, is_owned=source in owned, is_replica=task.one_off is None)
         if not reason and source in owned and node.id not in volume.nodes:
-            volume = _add_primary(view, volume, node, ids, is_starting=is_starting)
+            volume = inherit_backup_policy(view, _add_primary(view, volume, node, ids, is_starting=is_starting), now)
         claims += build_volume_transaction(stored, volume)
         reasons += filter(None, [reason])
         promotions += [(name, primary) for primary in volume.homes if primary.node_id == node.id and primary.promotion]
@@ -156,7 +162,7 @@ def is_promotion_due(view: StoreView, volume: Volume, primary: VolumePrimary) ->
     A promotion that replaces the mounted data must wait until the earlier tasks on the node have stopped.
     """
     promotion = primary.promotion
-    if promotion is None or check_restore_verification(view, volume) is not None:
+    if promotion is None or is_swap_unsupported(view, primary) or check_restore_verification(view, volume) is not None:
         return False
     if promotion.source is not PromotionSource.EMPTY and not promotion.location:
         return True

@@ -4,15 +4,15 @@ create. Pure.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import chain
 
 from swarm.model.ids import Slot
-from swarm.model.objects import Task
-from swarm.model.specs import Replicated
-from swarm.model.states import NodeState
+from swarm.model.objects import Service, Task
+from swarm.model.specs import ContainerSpec, Mount, Replicated
+from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
+from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes, find_owned_volumes
 from swarm.plan.volumes.colocation import find_candidate_services
 
 
@@ -72,3 +72,12 @@ def count_desired_primaries(view: StoreView, name: str) -> int:
         if isinstance(spec.mode, Replicated) and source in find_owned_volumes(spec) and not is_per_slot_source(source):
             counts.append(spec.mode.replicas)
     return max(counts)
+
+
+def list_untracked_mounts(view: StoreView, name: str) -> Iterator[tuple[Service, Mount]]:
+    """Yield the mounts of this name that do not tie a task to a node, such as shares and those of global services."""
+    for service in view.services():
+        runtime = service.spec.task.runtime
+        for mount in runtime.mounts if isinstance(runtime, ContainerSpec) else ():
+            if mount.type is MountType.VOLUME and mount.source == name and name not in find_local_volumes(service.spec):
+                yield service, mount

@@ -124,6 +124,9 @@ def _find_primary_event(
     origin = f"; it was on {former_primary}" if is_new_node else ""
     if promotion.source is PromotionSource.EMPTY:
         return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, f"starts empty on {primary.hostname}{origin}")
+    if promotion.source is PromotionSource.STAGED:
+        text = f"restored or imported data on {primary.hostname} becomes the primary directory{origin}"
+        return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, text)
     directory = ":".join(filter(None, (primary.hostname, promotion.location)))
     return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, f"{directory} becomes the primary directory{origin}")
 

@@ -30,6 +30,7 @@ from swarm.plan.volumes.placement import (
     stop_misplaced_tasks,
 )
 from swarm.plan.volumes.reconcile import reconcile_volume
+from swarm.plan.volumes.slot_backups import inherit_backup_policy
 
 UPGRADE_CHECK_INTERVAL_S = 60.0
 """Seconds between checks of whether all managers have been upgraded."""
@@ -110,7 +111,7 @@ def _plan_volume(
         volume = record_writers(view, mount, volume, now)
     if volume is None:
         return ()
-    volume = drop_extra_primaries(view, volume)
+    volume = inherit_backup_policy(view, drop_extra_primaries(view, volume), now)
     return (*build_volume_transaction(stored, volume), *stop_misplaced_tasks(view, volume))
 
 

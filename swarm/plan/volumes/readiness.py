@@ -10,10 +10,12 @@ from datetime import UTC, datetime
 
 from attrs import frozen
 
+from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
 from swarm.model.objects import Node, Volume, VolumePrimary
 from swarm.model.states import NodeState, TaskState, VolumeReportState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.versions import BACKUPS_VERSION
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import find_active_consumers
@@ -114,10 +116,15 @@ def _describe_conflict_side(node: str, directory: VolumeDirectory | None) -> str
 
 def _check_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> VolumeProblem | None:
     name, promotion_hint = volume.name, format_promotion_advice(volume.name)
+    if not primary.node_id and volume.recovery is not None and volume.recovery.is_pending:
+        return _describe_recovery(name, volume.recovery)
     if not primary.node_id:
         text = f"no node has reported having the newest data of volume {name}"
         return VolumeProblem(text, f"start or rejoin the node that has the data; or {promotion_hint}")
     node = view.node(primary.node_id)
+    if is_swap_unsupported(view, primary):
+        text = f"node {primary.hostname} runs an older version of swarm, and cannot replace the data of volume {name}"
+        return VolumeProblem(text, f"upgrade that node; or {promotion_hint}")
     if node is None or not has_reported_directories(node):
         return None
     if primary.promotion is not None:
@@ -144,6 +151,21 @@ def _check_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> V
         )
     empty = f"to start with an empty volume, run `swarm volume promote {name} {primary.hostname} --empty`"
     return VolumeProblem(text, f"{promotion_hint}; {empty}")
+
+
+def _describe_recovery(name: str, recovery: VolumeRecovery) -> VolumeProblem:
+    """Return the problem of a volume whose data was lost with all machines of the cluster."""
+    if recovery.state is RecoveryState.NO_BACKUP:
+        return VolumeProblem(
+            f"volume {name} was lost with the former machines, and has no backup",
+            f"run `swarm volume import {name}`, or join a machine that has its disk; to start with an empty volume, "
+            f"run `swarm volume promote {name} NODE --empty`",
+        )
+    text = ": ".join(filter(None, (f"volume {name} is being recovered from a backup", recovery.reason)))
+    is_waiting = recovery.state is RecoveryState.WAITING_FOR_NODE
+    return VolumeProblem(
+        text, "join a node that can run its services, or change their constraints" if is_waiting else ""
+    )
 
 
 def _holds_current_data(
@@ -176,6 +198,16 @@ def is_adoptable_after_restore(directory: VolumeDirectory) -> bool:
 def _describe_marker(directory: VolumeDirectory) -> str:
     generation = directory.marker.generation
     return directory.marker.role if generation is None else f"{directory.marker.role}, generation {generation.number}"
+
+
+def is_swap_unsupported(view: StoreView, primary: VolumePrimary) -> bool:
+    """Return whether the primary awaits the promotion of staged data on a node that was downgraded to a version without
+    backups.
+    """
+    if primary.promotion is None or primary.promotion.source is not PromotionSource.STAGED:
+        return False
+    node = view.node(primary.node_id)
+    return node is not None and node.description.version < BACKUPS_VERSION
 
 
 def is_awaiting_first_use(primary: VolumePrimary) -> bool:

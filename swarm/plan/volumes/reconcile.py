@@ -50,6 +50,7 @@ from swarm.plan.volumes.readiness import (
     is_adoptable_after_restore,
 )
 from swarm.plan.volumes.replication import merge_replication_rules
+from swarm.plan.volumes.slot_backups import inherit_backup_policy
 
 
 def apply_directory_report(
@@ -104,7 +105,7 @@ def reconcile_volume(view: StoreView, volume: Volume, now: Instant, ids: IdGener
     """Return the volume updated to match its reported directories."""
     volume = evolve(volume, directories=tuple([entry for entry in volume.directories if view.node(entry.node_id)]))
     if not volume.homes:
-        volume = _discover_primary(view, volume)
+        volume = inherit_backup_policy(view, _discover_primary(view, volume), now)
     if volume.is_unlisted:
         return volume
     volume = _reconcile_primaries(view, volume, ids)

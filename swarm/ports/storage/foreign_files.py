@@ -14,6 +14,7 @@ from swarm.ports.storage.paths import (
     NODE_FILE,
     OLD_PROXY_LOG_NAME,
     PROXY_LOG_NAME,
+    RESTIC_CACHE,
     SOCKET_NAME,
     SOCKETS,
 )
@@ -28,6 +29,7 @@ _NODE_ENTRY_NAMES = frozenset(
         "tasks",
         "api",
         "images",
+        RESTIC_CACHE,
         SOCKETS,
         MOUNTS,
         LEFT_RAFT_FILE,

@@ -234,11 +234,11 @@ class BlobStore:
         """Return a blob to write to. If an earlier transfer of this blob failed and its readers are gone, writing
         resumes where that transfer stopped. Raises `BlobError` if the digest is malformed.
         """
-        if not _DIGEST_PATTERN.fullmatch(digest):  # it may come from another node, and becomes a file name
+        if not is_digest(digest):  # it may come from another node, and becomes a file name
             raise BlobError(f"{digest[:80]!r} is not a SHA-256 digest")
         blob = self._blobs.get(digest)
         if blob is None:
-            blob = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
+            blob = self._blobs[digest] = Blob(self.get_blob_path(digest), digest, self._get_free_bytes)
         blob.error = None
         return blob
 
@@ -261,8 +261,8 @@ class BlobStore:
         if self.find(digest) is not None:
             upload.drop()
             return
-        blob = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
-        upload.path.rename(self._get_blob_path(digest))
+        blob = Blob(self.get_blob_path(digest), digest, self._get_free_bytes)
+        upload.path.rename(self.get_blob_path(digest))
         blob.have = blob.size = upload.size
         blob.depth, blob.is_whole = 0, True
         self._blobs[digest] = blob
@@ -270,7 +270,7 @@ class BlobStore:
     def drop(self, digest: str) -> None:
         """Delete a complete blob, if it exists. Readers that have already opened it can finish."""
         if self._blobs.pop(digest, None) is not None:
-            self._get_blob_path(digest).unlink(missing_ok=True)
+            self.get_blob_path(digest).unlink(missing_ok=True)
 
     @contextmanager
     def pin(self, digests: Collection[str]) -> Iterator[None]:
@@ -295,11 +295,17 @@ class BlobStore:
             if not is_used and digest not in self._pins:
                 freed += blob.have
                 del self._blobs[digest]
-                self._get_blob_path(digest).unlink(missing_ok=True)
+                self.get_blob_path(digest).unlink(missing_ok=True)
         return freed
 
-    def _get_blob_path(self, digest: str) -> Path:
+    def get_blob_path(self, digest: str) -> Path:
+        """Return the path of a blob's file."""
         return self.folder / digest.partition(":")[2]
+
+
+def is_digest(text: str) -> bool:
+    """Return whether the text is a SHA-256 digest, and so is safe to use in a file name."""
+    return _DIGEST_PATTERN.fullmatch(text) is not None
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

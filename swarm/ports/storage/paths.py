@@ -10,10 +10,12 @@ from swarm.ports.storage.default_paths import ROOT_STATE_PATH, default_state_pat
 from swarm.ports.storage.default_paths import SOCKET_NAME as SOCKET_NAME
 
 LOG_NAME, NODE_FILE = "swarm.log", "node.json"
+RECOVERY_FILE = "pki/recovery"
 LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"
 PROXY_LOG_NAME, OLD_PROXY_LOG_NAME = "proxy.log", "proxy.log.1"
 """The file names of the current and the rotated log of an ingress node's proxy."""
 DOCKER_SOCKET_NAME = "docker.sock"
+RESTIC_CACHE = "restic-cache"
 CONTAINERS_SOCKET = "api/docker.sock"
 """The path of the Docker API socket that is provided to containers. Containers mount the directory that contains the
 socket.

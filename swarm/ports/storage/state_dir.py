@@ -8,10 +8,12 @@
     pki/tunnel-nodes.json  the nodes that have responded through those tunnels
     pki/join.json   a join in progress: the same key and nonce are reused after a crash
     pki/founding.json  a new cluster's root key, until the first leader has committed it to the store
+    pki/recovery    the arguments of a `swarm recover` that has not reported its completion yet
     pki/lock.json   the autolock state of a manager whose secret files are encrypted: see `vault.py`
     raft/           a manager's log, its data key and its member ID; erased on demotion
     left-raft       an empty marker that invalidates the member ID in `node.json`, which a full disk cannot rewrite
     agent/  tasks/  the agent's task records; the executors' files
+    restic-cache/   restic's cache of encrypted repository metadata
     swarm.sock      the local socket;  swarm.log  the log of a node that runs in the background
 
 After a crash at any point, every file is either complete or absent. While a node is leaving its cluster, the directory
@@ -44,6 +46,8 @@ from swarm.ports.storage.paths import (
     NODE_FILE,
     OLD_PROXY_LOG_NAME,
     PROXY_LOG_NAME,
+    RECOVERY_FILE,
+    RESTIC_CACHE,
     SOCKET_NAME,
     format_state_dir_flag,
 )
@@ -76,6 +80,7 @@ _ERASE_ORDER = (
     "agent",
     "api",
     "images",
+    RESTIC_CACHE,
     "pki",
     PROXY_LOG_NAME,
     OLD_PROXY_LOG_NAME,
@@ -268,6 +273,13 @@ class StateDir:
     def clear_pending_join(self) -> None:
         """Delete the record of the pending join."""
         self._files.remove(JOIN_FILE)
+
+    def save_recovery_marker(self, arguments: str) -> None:
+        """Record the arguments of the `swarm recover` that creates this node, or delete the record if they are empty."""
+        if arguments:
+            self._files.write(RECOVERY_FILE, arguments.encode())
+        else:
+            self._files.remove(RECOVERY_FILE)
 
     def save_bootstrap(self, bootstrap: BootstrapData) -> None:
         """Persist the bootstrap data until `clear_bootstrap` is called, so that a crash before the first commit loses nothing."""

@@ -39,7 +39,7 @@ exactly.
 _SYMLINKS_FOLLOWED_MAX = 40
 """The maximum number of symbolic links that Linux follows in one path."""
 _READ_CHUNK_BYTES = 256 << 10
-_PathComponents = tuple[str, ...]
+PathComponents = tuple[str, ...]
 
 
 def add_to_archive(archive: tarfile.TarFile, path: str, name: str, *, keeps_owners: bool = False) -> None:
@@ -63,8 +63,8 @@ def _reset_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
     """Open an untrusted archive for sequential reading. Raises `TarError`."""
-    with _translate_header_errors():
-        return tarfile.open(fileobj=source, mode="r|", tarinfo=_SizeLimitedTarInfo)
+    with translate_header_errors():
+        return tarfile.open(fileobj=source, mode="r|", tarinfo=SizeLimitedTarInfo)
 
 
 def extract_archive(
@@ -81,10 +81,10 @@ def extract_archive(
     unless `keeps_owners` is set and the caller is root. Raises `TarError` or `OSError`.
     """
     _refuse_copied_links(target_dir)
-    with closing(_ArchiveExtraction(archive, target_dir, keeps_owners)) as extraction:
+    with closing(ArchiveExtraction(archive, target_dir, keeps_owners)) as extraction:
         for member in _list_members(archive):
-            parts = _split_path(rename_member_root(member.name, name))
-            with _translate_member_errors(member):
+            parts = split_path(rename_member_root(member.name, name))
+            with translate_member_errors(member):
                 if member.isdir():
                     extraction.add_directory(parts, member)
                 elif member.isreg():
@@ -94,7 +94,7 @@ def extract_archive(
                         _refuse_link_to_directory(target_dir, name, member.linkname)
                     extraction.add_symbolic_link(parts, member)
                 elif member.islnk():
-                    extraction.add_hard_link(parts, _split_path(rename_member_root(member.linkname, name)))
+                    extraction.add_hard_link(parts, split_path(rename_member_root(member.linkname, name)))
                 else:
                     on_skipped("/".join(parts))
         extraction.finish()
@@ -106,7 +106,7 @@ def write_single_file_content(archive: tarfile.TarFile, path: str) -> None:
     member = next(_list_members(archive), None)
     if member is None or not member.isreg() or member.sparse is not None:
         raise tarfile.TarError(f"only a regular file can be copied to {path}")
-    with open(path, "wb") as target, _translate_member_errors(member):
+    with open(path, "wb") as target, translate_member_errors(member):
         _copy_bytes(archive, target, member.size)
 
 
@@ -114,7 +114,7 @@ def rename_member_root(path: str, name: str) -> str:
     """Return a member's path with its first component replaced by `name`, if `name` is not empty. Raises `TarError` for
     an unsafe path.
     """
-    parts = _split_path(path)
+    parts = split_path(path)
     if ".." in parts or path.startswith("/"):
         raise tarfile.TarError(f"the archive contains {shorten_path(path)!r}, which is outside the target directory")
     if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
@@ -127,7 +127,7 @@ def rename_member_root(path: str, name: str) -> str:
 def _refuse_copied_links(directory: str) -> None:
     """Resolve a path as the kernel does, and raise `TarError` if it passes through a link that an archive has created."""
     resolved = "/" if directory.startswith("/") else ""
-    pending, followed = [*reversed(_split_path(directory))], 0
+    pending, followed = [*reversed(split_path(directory))], 0
     while pending:
         # `resolved` contains no links, so `..` needs no special handling.
         path = os.path.join(resolved, pending.pop())
@@ -145,7 +145,7 @@ def _refuse_copied_links(directory: str) -> None:
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), directory)
         destination = os.readlink(path)
         resolved = "/" if destination.startswith("/") else resolved
-        pending += reversed(_split_path(destination))
+        pending += reversed(split_path(destination))
 
 
 def _refuse_link_to_directory(target_dir: str, name: str, destination: str) -> None:
@@ -159,11 +159,11 @@ def _refuse_link_to_directory(target_dir: str, name: str, destination: str) -> N
         )
 
 
-def _split_path(path: str) -> _PathComponents:
+def split_path(path: str) -> PathComponents:
     return tuple(part for part in path.split("/") if part not in ("", "."))
 
 
-class _ArchiveExtraction:
+class ArchiveExtraction:
     """The state of unpacking one archive. Paths are tuples of components below the target directory."""
 
     def __init__(self, archive: tarfile.TarFile, target_dir: str, keeps_owners: bool) -> None:
@@ -177,7 +177,7 @@ class _ArchiveExtraction:
     def close(self) -> None:
         self._stack.close()
 
-    def add_directory(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
+    def add_directory(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
         """Create a directory, unless it already exists. A link or special file at that path is replaced, but a regular
         file is not.
         """
@@ -192,21 +192,27 @@ class _ArchiveExtraction:
                 with suppress(FileExistsError):
                     os.mkdir(name, 0o700, dir_fd=parent)
                 self._stack.enter(name)
+        self._defer_directory_metadata(parts, member)
+
+    def _defer_directory_metadata(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
+        """Remember a directory for `finish`. Its metadata is set last, because each new entry changes the directory's
+        mtime, and its mode may forbid new entries.
+        """
         self._directories["/".join(parts)] = member
 
-    def add_file(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
+    def add_file(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
         with (
             self._replace_atomically(parts) as (temporary, parent),
             open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file,
         ):
-            for offset, size in _list_data_regions(member):
+            for offset, size in list_data_regions(member):
                 file.seek(offset)
                 _copy_bytes(self._archive, file, size)
             file.truncate(member.size)
             file.flush()
             _set_metadata(file.fileno(), member, self._keeps_owners)
 
-    def add_symbolic_link(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
+    def add_symbolic_link(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
         with self._replace_atomically(parts) as (temporary, parent):
             os.symlink(member.linkname, temporary, dir_fd=parent)
             if self._keeps_owners:
@@ -219,8 +225,8 @@ class _ArchiveExtraction:
                     f"cannot create {link!r}: the file system does not store timestamps of symbolic links"
                 )
 
-    def add_hard_link(self, parts: _PathComponents, target_parts: _PathComponents) -> None:
-        if "/".join(target_parts) not in self._created:
+    def add_hard_link(self, parts: PathComponents, target_parts: PathComponents) -> None:
+        if not self._has_created(target_parts):
             link, missing = (shorten_path("/".join(components)) for components in (parts, target_parts))
             raise tarfile.TarError(f"{link!r} is a hard link to {missing!r}, which is not a file in the archive")
         self._enter_directory(target_parts[:-1])
@@ -236,15 +242,15 @@ class _ArchiveExtraction:
         mode may forbid access to its children.
         """
         for path, member in sorted(self._directories.items(), reverse=True):
-            self._enter_directory(_split_path(path))
-            with self._stack.annotate_errors(), _translate_member_errors(member):
+            self._enter_directory(split_path(path))
+            with self._stack.annotate_errors(), translate_member_errors(member):
                 descriptor = os.open(".", os.O_RDONLY, dir_fd=self._stack.descriptor)
                 try:
                     _set_metadata(descriptor, member, self._keeps_owners)
                 finally:
                     os.close(descriptor)
 
-    def _enter_directory(self, parts: _PathComponents) -> None:
+    def _enter_directory(self, parts: PathComponents) -> None:
         """Make a directory the current position, creating it and its parents if they are missing."""
         stack = self._stack
         shared = len(os.path.commonprefix([stack.names, list(parts)]))  # noqa: RUF071  # compares components
@@ -253,7 +259,7 @@ class _ArchiveExtraction:
         for name in parts[shared:]:
             with stack.annotate_errors(name):
                 with suppress(FileExistsError):
-                    os.mkdir(name, dir_fd=stack.descriptor)
+                    self._create_parent(name)
                 if stat.S_ISLNK(
                     os.lstat(name, dir_fd=stack.descriptor).st_mode
                 ):  # only for a clearer error message; `enter` enforces this
@@ -262,7 +268,7 @@ class _ArchiveExtraction:
                 stack.enter(name)
 
     @contextmanager
-    def _replace_atomically(self, parts: _PathComponents) -> Iterator[tuple[str, int]]:
+    def _replace_atomically(self, parts: PathComponents) -> Iterator[tuple[str, int]]:
         """Yield an unused temporary name and the descriptor of its parent directory. The `with` block creates an entry
         under that name, and the entry is then renamed to the path `parts`.
         """
@@ -278,10 +284,21 @@ class _ArchiveExtraction:
                 # the temporary name also remains if both names were links to one inode
                 with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=parent)
+        self._record_created(parts)
+
+    def _create_parent(self, name: str) -> None:
+        """Create a directory that has no member of its own, at the current position. Raises `FileExistsError`."""
+        os.mkdir(name, dir_fd=self._stack.descriptor)
+
+    def _record_created(self, parts: PathComponents) -> None:
         self._created.add("/".join(parts))
 
+    def _has_created(self, parts: PathComponents) -> bool:
+        """Return whether this archive has created a file or link at the path."""
+        return "/".join(parts) in self._created
 
-def _list_data_regions(member: tarfile.TarInfo) -> list[tuple[int, int]]:
+
+def list_data_regions(member: tarfile.TarInfo) -> list[tuple[int, int]]:
     """Return the offsets and sizes of a file's data regions. Only a sparse file has more than one."""
     regions = cast("list[tuple[int, int]] | None", member.sparse)
     return [(0, member.size)] if regions is None else regions
@@ -313,25 +330,34 @@ def _set_metadata(descriptor: int, member: tarfile.TarInfo, sets_owner: bool) ->
 
 def _list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
     """Yield the members, with the archive positioned at each member's data."""
-    assert archive.fileobj is not None, "the archive must be open"
     members = iter(archive)
     while True:
-        with _translate_header_errors():
+        with translate_header_errors():
             member = next(members, None)
         if member is None:
             return
-        if member.size < 0:
-            raise tarfile.ReadError(f"the archive is damaged: {shorten_path(member.name)!r} has a negative size")
-        archive.fileobj.seek(member.offset_data)
-        yield member
-        # `tarfile` would skip unread data block by block without noticing the end of the stream.
-        while (unread := archive.offset - archive.fileobj.tell()) > 0:
-            if not archive.fileobj.read(min(unread, _READ_CHUNK_BYTES)):
-                raise tarfile.ReadError("the archive ends in the middle of a file")
+        with read_member(archive, member):
+            yield member
 
 
 @contextmanager
-def _translate_header_errors() -> Iterator[None]:
+def read_member(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Iterator[None]:
+    """Position the archive at the data of the member whose header was just read, and afterward skip any data that the
+    `with` block has not read.
+    """
+    assert archive.fileobj is not None, "the archive must be open"
+    if member.size < 0:
+        raise tarfile.ReadError(f"the archive is damaged: {shorten_path(member.name)!r} has a negative size")
+    archive.fileobj.seek(member.offset_data)
+    yield
+    # `tarfile` would skip unread data block by block without noticing the end of the stream.
+    while (unread := archive.offset - archive.fileobj.tell()) > 0:
+        if not archive.fileobj.read(min(unread, _READ_CHUNK_BYTES)):
+            raise tarfile.ReadError("the archive ends in the middle of a file")
+
+
+@contextmanager
+def translate_header_errors() -> Iterator[None]:
     """Convert the miscellaneous exceptions that `tarfile` raises for malformed headers to `ReadError`."""
     try:
         yield
@@ -340,7 +366,7 @@ def _translate_header_errors() -> Iterator[None]:
 
 
 @contextmanager
-def _translate_member_errors(member: tarfile.TarInfo) -> Iterator[None]:
+def translate_member_errors(member: tarfile.TarInfo) -> Iterator[None]:
     """Convert errors for values that no system call accepts, such as a NUL in a name or an infinite time, to `ReadError`."""
     try:
         yield
@@ -348,7 +374,7 @@ def _translate_member_errors(member: tarfile.TarInfo) -> Iterator[None]:
         raise tarfile.ReadError(f"the archive is damaged at {shorten_path(member.name)!r}: {error}") from None
 
 
-class _SizeLimitedTarInfo(tarfile.TarInfo):
+class SizeLimitedTarInfo(tarfile.TarInfo):
     """A `TarInfo` that rejects an oversized extended header before reading it."""
 
     _EXTENDED_TYPES = (

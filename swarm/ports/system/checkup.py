@@ -7,6 +7,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.plan.doctor.backup_findings import RESTIC_TOOL
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.doctor.host_findings import NETWORK_TOOL_PACKAGES
 from swarm.ports.network.engine_net import has_engine
@@ -53,7 +54,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         settings=find_misconfigured_sysctls(),
         has_mesh=has_routing_mesh_device(),
         networks=list_joined_networks(),
-        missing=tuple(tool for tool in NETWORK_TOOL_PACKAGES if find_tool(tool) is None),
+        missing=tuple(tool for tool in (*NETWORK_TOOL_PACKAGES, RESTIC_TOOL) if find_tool(tool) is None),
         has_engine=has_engine(os.environ),
         has_firewalld=has_table("firewalld", NFPROTO_INET),
         has_watchdog=_has_watchdog(),

@@ -21,6 +21,7 @@ from attrs import frozen
 
 from swarm.model.ids import Instant
 from swarm.ports.storage import disk
+from swarm.ports.volumes.free_space import read_free_bytes
 from swarm.ports.volumes.storage import (
     DATA,
     INCOMING,
@@ -232,6 +233,16 @@ class DiskVolumeStorage:
         disk.sync_file_system(str(folder))
         if (folder / DATA).is_symlink() and (folder / DATA).is_dir():
             disk.sync_file_system(str(folder / DATA))
+
+    def locate(self, volume: str, name: str) -> Path:
+        return self._get_path(volume, name)
+
+    def read_free_bytes(self, volume: str) -> int | None:
+        return read_free_bytes(self._find_folder(volume))
+
+    def is_directory(self, volume: str, name: str) -> bool:
+        path = self._get_path(volume, name)
+        return path.is_dir() and not path.is_symlink()
 
     def is_empty(self, volume: str, name: str) -> bool:
         try:

@@ -62,6 +62,12 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
     )  # no blocks means no size limit
 
 
+def read_free_bytes(folder: Path) -> int | None:
+    """Return the free space in a folder's file system, or None if it does not predict how much data fits."""
+    space = os.statvfs(folder)
+    return space.f_bfree * space.f_frsize if space.f_blocks and _is_on_non_compressing_fs(folder) else None
+
+
 def _is_on_non_compressing_fs(folder: Path) -> bool:
     device = folder.stat().st_dev
     for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n"):

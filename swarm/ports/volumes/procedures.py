@@ -36,8 +36,10 @@ from swarm.ports.volumes.storage import (
     DATA,
     INCOMING,
     PARTIAL_REPLICA,
+    PARTIAL_STAGING_PREFIX,
     REPLACED,
     REPLICA_PREFIX,
+    STAGED_PREFIX,
     DirectoryMeasurement,
     EngineVolume,
     ReplicaGone,
@@ -431,7 +433,8 @@ def promote(
     is_existing = promotion.source in (PromotionSource.UNMARKED, PromotionSource.DIRECTORY)
     if is_existing and chosen is None:
         raise VolumeError(f"{_describe_directory(volume, promotion.location)} is not on this node")
-    if not is_existing or promotion.location:
+    is_staged = promotion.source is PromotionSource.STAGED
+    if not is_staged and (not is_existing or promotion.location):
         engine_volume = storage.find_volume(volume) or storage.create_volume(volume, labels)
         if engine_volume.is_opaque and (
             promotion.source is PromotionSource.NEW or (not is_existing and chosen is None)
@@ -446,7 +449,9 @@ def promote(
         # The start gate and the leader's request may promote concurrently, so check again under the lock.
         if stored is not None and rules.is_same_or_newer_generation(stored.marker.generation, generation.token):
             return
-        if not is_existing:
+        if is_staged:
+            folder.promote_staged(STAGED_PREFIX + promotion.location, primary, quarantine_date)
+        elif not is_existing:
             folder.promote_fresh(primary, quarantine_date, adopt_existing=promotion.source is PromotionSource.NEW)
         elif promotion.location:
             assert chosen is not None, "the directory to promote must exist"
@@ -485,6 +490,18 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
     if name == DATA:
         with storage.lock(folder.volume):
             folder.remove_if_vacant()
+
+
+def check_modifiable(storage: VolumeStorage, volume: str) -> None:
+    """Raise `VolumeError` unless the engine has the volume and this process can change its files."""
+    _require_volume_folder(storage, volume)
+
+
+def remove_if_vacant(storage: VolumeStorage, volume: str) -> None:
+    """Remove a volume from the engine if it holds no data at all and no container uses it."""
+    folder = _require_volume_folder(storage, volume)
+    with storage.lock(volume):
+        folder.remove_if_vacant()
 
 
 def _open_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder | None:
@@ -702,6 +719,8 @@ class _VolumeFolder:
             name.startswith((REPLICA_PREFIX, PARTIAL_REPLICA, INCOMING, _INTERRUPTED_QUARANTINE_DIR)) for name in names
         ):
             return False
+        if any(name.startswith((PARTIAL_STAGING_PREFIX, STAGED_PREFIX)) for name in names):
+            return False
         if DATA in names and (self.read_marker(DATA) is not None or not self._storage.is_empty(self.volume, DATA)):
             return False
         return not self._storage.list_consumers(self.volume)
@@ -889,6 +908,16 @@ class _VolumeFolder:
         else:
             self._clear_data(quarantine_date)
             self.create_data(primary_marker)
+
+    def promote_staged(self, name: str, primary_marker: StoredMarker, quarantine_date: str) -> None:
+        """Make the staged directory `name` the primary, and quarantine the data that it replaces."""
+        if not self.has(name):
+            raise VolumeError(f"the new data of volume {self.volume} was deleted on this node")
+        self.check_not_in_use()
+        self.repair()
+        self._clear_data(quarantine_date)
+        self.move(name, self, DATA, primary_marker)
+        self.delete_all(_TRASH_PREFIX)
 
     def promote_directory(
         self, directory: VolumeDirectory, token: str, primary_marker: StoredMarker, quarantine_date: str

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import Protocol, TypeVar
 
 from attrs import frozen
@@ -33,6 +34,12 @@ PARTIAL_REPLICA = "_part"
 """The name of the directory that receives the copy passes of a replication round."""
 REPLICA_PREFIX = "_copy-"
 """The prefix of a replica's directory name, which is followed by the snapshot id."""
+PARTIAL_STAGING_PREFIX = "_staging-"
+"""The prefix of the directory that receives the data of a restore or an import. It is followed by the staging ID."""
+STAGED_PREFIX = "_staged-"
+"""The prefix of a directory with a volume's complete data from a restore or an import. It is followed by the staging ID."""
+IMPORT_STAGING_PREFIX = "import-"
+"""The prefix of an import's staging ID. A restore uses the ID of its operation."""
 
 
 class VolumeError(TreeCopyError):
@@ -137,6 +144,20 @@ class VolumeStorage(Protocol):
 
     def flush(self, volume: str) -> None:
         """Make the content of all of the volume's directories durable."""
+        ...
+
+    def locate(self, volume: str, name: str) -> Path:
+        """Return the path at which another program reads or writes a directory."""
+        ...
+
+    def read_free_bytes(self, volume: str) -> int | None:
+        """Return the free space in the volume's folder, or None if it does not predict how much data fits, as on a
+        compressing file system.
+        """
+        ...
+
+    def is_directory(self, volume: str, name: str) -> bool:
+        """Return whether `name`, which may be of the form `PARENT/CHILD`, is a directory and not a symbolic link."""
         ...
 
     def is_empty(self, volume: str, name: str) -> bool:

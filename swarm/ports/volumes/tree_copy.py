@@ -80,7 +80,7 @@ class PathTooLong(TreeCopyError):
 
 def encode_no_space_refusal(size_bytes: int) -> bytes:
     """Return the line that is sent instead of a copy pass that does not fit on the receiver's disk."""
-    return _encode_line({"needs": size_bytes})
+    return encode_line({"needs": size_bytes})
 
 
 @frozen
@@ -112,6 +112,12 @@ class TreeSender:
         """
         return -1 if self._files is None else self.number
 
+    @property
+    def files(self) -> dict[str, SentFile]:
+        """The files that the receiver has after a complete pass, by path."""
+        assert self._files is not None, "the last pass must be complete"
+        return self._files
+
     def seed(self, files: dict[str, SentFile]) -> int:
         """Record that the receiver has exactly these files (see `tree_manifest.py`), and return the pass number that
         identifies this state.
@@ -132,8 +138,8 @@ class TreeSender:
         receiver_files = self._files if receiver_pass == self.number else None
         # Forget the receiver's state until the pass completes, so that an interrupted pass forces a full copy.
         self._files, self.sent = None, 0
-        number, work = time.time_ns(), _SendPass(self, receiver_files or {}, is_snapshot, is_snapshot or is_at_rest)
-        work.out += _encode_line({"base": 0 if receiver_files is None else receiver_pass, "number": number})
+        number, work = time.time_ns(), self._start_pass(receiver_files or {}, is_snapshot, is_at_rest)
+        work.out += encode_line({"base": 0 if receiver_files is None else receiver_pass, "number": number})
         with closing(work), closing(walk(self.root)) as tree:
             for entry in tree:
                 yield from work.send(entry)
@@ -143,10 +149,13 @@ class TreeSender:
                 yield b""
             yield from work.send_deferred_entries()
         self.number, self._files = number, work.files
-        yield bytes(work.out + _encode_line({"end": True}))
+        yield bytes(work.out + encode_line({"end": True}))
+
+    def _start_pass(self, receiver_files: dict[str, SentFile], is_snapshot: bool, is_at_rest: bool) -> SendPass:
+        return SendPass(self, receiver_files, is_snapshot, is_snapshot or is_at_rest)
 
 
-class _SendPass:
+class SendPass:
     """One copy pass of a `TreeSender`. `receiver_files` holds the receiver's files before the pass, and `files` holds
     them afterward.
     """
@@ -182,13 +191,13 @@ class _SendPass:
             "time": info.st_mtime_ns, "more": tree_files.read_attributes(entry.fd_path, follow_symlinks=True),
         }  # fmt: skip
         if stat.S_ISLNK(info.st_mode):
-            self.out += _encode_line(about | {"link": _encode_path(os.readlink("", dir_fd=entry.descriptor))})
+            self.out += encode_line(about | {"link": _encode_path(os.readlink("", dir_fd=entry.descriptor))})
         elif stat.S_ISDIR(info.st_mode):
             # Normally the receiver refuses such a path, since only its errors reach the user. A snapshot is spooled before any
             # receiver sees it, and would grow quadratically with the depth.
             if self._is_snapshot and len(entry.name) > PATH_BYTES_MAX:
                 raise PathTooLong(entry.name)
-            self.out += _encode_line(about)
+            self.out += encode_line(about)
         elif stat.S_ISREG(info.st_mode):
             first = (
                 self._first_links.setdefault((info.st_dev, info.st_ino), entry.name)
@@ -210,7 +219,7 @@ class _SendPass:
         elif before is not None and stamp and before.stamp == stamp:
             # That stamp was taken after an fsync, so even a write through a memory map would have changed it.
             self.files[name] = before
-            self.out += _encode_line(metadata | {"same": True})
+            self.out += encode_line(metadata | {"same": True})
             return
         if not self._are_writers_stopped:
             stamp = read_change_stamp(file, metadata, is_synced=True)
@@ -233,7 +242,7 @@ class _SendPass:
         self, file: IO[bytes], metadata: dict[str, Any], old_digests: bytes
     ) -> Generator[bytes, None, bytes]:
         """Send the blocks of a file whose digests differ from `old_digests`. Return the file's new digests."""
-        self.out += _encode_line(metadata)
+        self.out += encode_line(metadata)
         digests, size = bytearray(), 0
         # Only the last block may be short, even if the file is growing, because a digest's index implies its offset.
         while size % _READ_CHUNK_BYTES == 0 and (data := memoryview(file.read(_READ_CHUNK_BYTES))):
@@ -246,13 +255,13 @@ class _SendPass:
                     runs[-1][1] = min(offset + BLOCK_BYTES, len(data))
                 digests += digest
             for start, end in runs:
-                self.out += _encode_line({"at": size + start, "bytes": end - start})
+                self.out += encode_line({"at": size + start, "bytes": end - start})
                 self.out += data[start:end]
                 self._sender.sent += end - start
             size += len(data)
             self._read_bytes += len(data)
             yield from self.flush_if_due()
-        self.out += _encode_line({"size": size})
+        self.out += encode_line({"size": size})
         return bytes(digests)
 
     def send_deferred_entries(self) -> Iterator[bytes]:
@@ -261,7 +270,7 @@ class _SendPass:
             self.files[name] = SentFile(inode, (), (yield from self._send_blocks(clone, about, digests)))
         for name, first, about in self._hard_links:
             self.files[name] = self.files[first]
-            self.out += _encode_line(about | {"twin": _encode_path(first)})
+            self.out += encode_line(about | {"twin": _encode_path(first)})
             yield from self.flush_if_due()
 
     def flush_if_due(self) -> Iterator[bytes]:
@@ -302,5 +311,6 @@ def _encode_path(name: str) -> str:
     return os.fsencode(name).hex()
 
 
-def _encode_line(entry: dict[str, Any]) -> bytes:
+def encode_line(entry: dict[str, Any]) -> bytes:
+    """Encode one line of a copy pass."""
     return json.dumps(entry, separators=(",", ":")).encode() + b"\n"

@@ -94,13 +94,14 @@ def create_reflink(file: IO[bytes], folder: Path) -> IO[bytes] | None:
         clone = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
     except OSError:
         return None
-    if _try_reflink(file, clone):
+    if try_reflink(file, clone):
         return clone
     clone.close()
     return None
 
 
-def _try_reflink(source: IO[bytes], target: IO[bytes]) -> bool:
+def try_reflink(source: IO[bytes], target: IO[bytes]) -> bool:
+    """Make `target` share the disk blocks of `source`. Return False if the file system refuses."""
     try:
         fcntl.ioctl(target.fileno(), _FICLONE, source.fileno())
     except OSError:
@@ -112,7 +113,7 @@ def break_hard_link(path: Path) -> None:
     """Replace a hard-linked file with an independent copy at this path. Holes are preserved."""
     copy_path, zeros = find_unused_path(path), bytes(_SPARSE_CHUNK_BYTES)
     with path.open("rb") as source, copy_path.open("xb") as target:
-        if not _try_reflink(source, target):
+        if not try_reflink(source, target):
             while data := source.read(_SPARSE_CHUNK_BYTES):
                 if data == zeros:
                     target.seek(len(data), os.SEEK_CUR)
@@ -157,8 +158,16 @@ def link_tree(source: Path, target: Path) -> None:
                 old.leave()
                 name = new.leave()
                 with new.annotate_errors(name):
-                    shutil.copystat(f"{old.path}/{name}", f"{new.path}/{name}")
-    shutil.copystat(source, target)
+                    _copy_metadata(f"{old.path}/{name}", f"{new.path}/{name}")
+    _copy_metadata(str(source.resolve()), str(target))
+
+
+def _copy_metadata(source: str, target: str) -> None:
+    """Copy the owner, mode, times and extended attributes of a directory or symbolic link."""
+    wanted, current = os.lstat(source), os.lstat(target)
+    if (wanted.st_uid, wanted.st_gid) != (current.st_uid, current.st_gid):
+        os.chown(target, wanted.st_uid, wanted.st_gid, follow_symlinks=False)
+    shutil.copystat(source, target, follow_symlinks=False)
 
 
 def _link_entry(source: str, target: str) -> bool:
@@ -168,7 +177,7 @@ def _link_entry(source: str, target: str) -> bool:
         os.mkdir(target)
     elif stat.S_ISLNK(mode):
         os.symlink(os.readlink(source), target)
-        shutil.copystat(source, target, follow_symlinks=False)
+        _copy_metadata(source, target)
     else:
         os.link(source, target)
     return stat.S_ISDIR(mode)

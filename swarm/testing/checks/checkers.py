@@ -22,6 +22,9 @@ from swarm.actors.store.snapshots import decode_snapshot
 from swarm.actors.store.store import _EntryFailed
 from swarm.model.alerts import Webhook
 from swarm.model.audit import AuditPage
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import BackupRepository
+from swarm.model.backups.targets import BackupTarget
 from swarm.model.changes import AppendAudit, Kind, Transaction
 from swarm.model.codec.changes import decode_transactions
 from swarm.model.events import Event
@@ -376,11 +379,14 @@ class Checkers:
                 self.fail(f"{label}: {key} differs: got {actual.get(key)!r}, expected {expected.get(key)!r}")
                 return
 
-    async def check_restore(self, body: bytes, index: int, snapshot: RaftSnapshot) -> None:
+    async def check_restore(
+        self, body: bytes, index: int, snapshot: RaftSnapshot, *, is_all_lost: bool = False
+    ) -> None:
         """Check a cluster that was restored from a backup taken at `index`, and reset the checkers to that state.
 
         Later entries and all Raft terms are discarded. The backup must hold every object as it was at `index`. All of
-        those objects must be restored, except the managers and their tasks.
+        those objects must be restored, except the managers and their tasks. With `is_all_lost`, the workers and their
+        tasks are not restored either, and volumes are not compared.
         """
         then = self._get_objects_at_index(index)
         saved, self.store = Store(), Store()
@@ -390,7 +396,8 @@ class Checkers:
         managers = {
             stored_object.id
             for stored_object in then.values()
-            if isinstance(stored_object, Node) and Role.MANAGER in (stored_object.role, stored_object.spec.desired_role)
+            if isinstance(stored_object, Node)
+            and (is_all_lost or Role.MANAGER in (stored_object.role, stored_object.spec.desired_role))
         }
         restored = _index_by_key(self.store.dump())
         for key, stored_object in then.items():
@@ -401,6 +408,8 @@ class Checkers:
             if isinstance(stored_object, Cluster) or (
                 isinstance(stored_object, Task) and stored_object.node_id in managers
             ):
+                continue
+            if is_all_lost and isinstance(stored_object, Volume):
                 continue
             expected = None if stored_object.id in managers else stored_object
             if _strip_reset_fields(restored.get(key)) != _strip_reset_fields(expected):
@@ -443,8 +452,10 @@ def _strip_reset_fields(stored_object: StoreObject | None) -> object:
         return stored_object.name, stored_object.created_by, stored_object.release
     if isinstance(stored_object, Release):
         return stored_object.id, stored_object.author, stored_object.changes
-    if isinstance(stored_object, StackPart):
+    if isinstance(stored_object, StackPart | BackupOperation):
         return None
+    if isinstance(stored_object, BackupTarget | BackupRepository):  # these are reconnected and synchronized
+        return stored_object.id
     if isinstance(stored_object, Webhook):  # it is about to announce the restore
         return evolve(stored_object, version=Version(0), restored_on="", attempted_at=NEVER)
     if isinstance(stored_object, Volume):
@@ -481,6 +492,10 @@ _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.CERTIFICATE: lambda view, id: view.certificates.get(id),
     Kind.ACME_ACCOUNT: lambda view, id: view.certificates.get_account(id),
     Kind.ACME_BUCKET: lambda view, id: view.certificates.get_bucket(id),
+    Kind.BACKUP_TARGET: lambda view, id: view.backups.get_target(id),
+    Kind.BACKUP_REPOSITORY: lambda view, id: view.backups.get_repository(id),
+    Kind.BACKUP: lambda view, id: view.backups.get(Kind.BACKUP, id),
+    Kind.BACKUP_OPERATION: lambda view, id: view.backups.get_operation(id),
     Kind.ALERT: lambda view, id: view.alerts.get(id),
     Kind.WEBHOOK: lambda view, id: view.alerts.get_webhook(id),
     Kind.STACK: lambda view, id: view.stacks.get(id),

@@ -57,6 +57,7 @@ class DataLossCause(StrEnum):
     MOVE_TO_REPLICA = "volume move from a node that has left"
     HOME = "volume update --home"
     REMOVE_VOLUME = "volume rm"
+    RESTORE = "volume restore"
 
 
 @define(eq=False)

@@ -8,11 +8,14 @@ its last replica. `EngineHooks` extends the engines, for example with volumes.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
+import cattrs
 import trio
-from attrs import define, evolve, field
+from attrs import asdict, define, evolve, field
 
 from swarm.ca.credentials import Credentials
 from swarm.executors.base import Executor, ExecutorError, Running, Workload
@@ -127,6 +130,10 @@ class SimImageMover:
                 if isinstance(fetched, ImageSummary) and not fetched.names:
                     fetched = images[fetched.digest] = evolve(fetched, names=request.names)
                 return fetched
+            case transfer.ExportImage():
+                return self._export_image(request)
+            case transfer.ImportImage():
+                return await self._import_image(request)
             case transfer.BeginUpload():
                 self.uploads[request.upload_id] = request
                 return transfer.MissingLayers(request.layers)
@@ -167,6 +174,22 @@ class SimImageMover:
                 return Failure(FailureKind.UNREACHABLE, "none of the nodes that hold the image is reachable")
             build_image(self._machine, name, digest)
         return self._machine.images[digest]
+
+    def _export_image(self, request: transfer.ExportImage) -> transfer.Done | Failure:
+        image = self._machine.images.get(request.digest)
+        if image is None:
+            return Failure(FailureKind.IMAGE_NOT_FOUND, "this node no longer has the image")
+        record = asdict(evolve(image, names=tuple(dict.fromkeys((*image.names, *request.names)))))
+        self._machine.restic.directories.write(Path(request.directory), {request.digest: json.dumps(record).encode()})
+        return transfer.Done()
+
+    async def _import_image(self, request: transfer.ImportImage) -> ImageSummary | Failure:
+        await trio.sleep(self._world.entropy.uniform(*TRANSFER_TIME_RANGE_S))
+        record = self._machine.restic.directories.read(Path(request.directory)).get(request.digest)
+        if record is None:
+            return Failure(FailureKind.TEMPORARY, "the backup does not contain the requested image")
+        image = self._machine.images[request.digest] = cattrs.structure(json.loads(record), ImageSummary)
+        return image
 
     async def _import_upload(self, upload_id: str) -> ImageSummary | Failure:
         """Add an uploaded image to the engine. Its ID serves as its digest."""

@@ -24,6 +24,7 @@ from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
+from swarm.ports.backups.restic import Restic
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
 from swarm.ports.ingress.proxy import Proxy
@@ -42,6 +43,7 @@ from swarm.ports.volumes.storage import VolumeAccess
 from swarm.ports.wireguard import TunnelDevices
 from swarm.testing.doubles.internet import SimInternet
 from swarm.testing.doubles.proxy import MemoryProxy
+from swarm.testing.doubles.restic import MemoryRestic
 from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
 from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskStore
@@ -189,6 +191,9 @@ class SimPorts:
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
         """Return the CSI plugins that the scenario has configured for the host, if any."""
         return None if self.machine.drivers is None else self.machine.drivers(self.life)
+
+    def make_restic(self, state: StateDir) -> Restic:
+        return MemoryRestic(self.machine.name, self.machine.restic, lambda: not self.life.revoked)
 
     def make_tunnel_devices(self) -> TunnelDevices | None:
         return self.machine.tunnels

@@ -11,6 +11,7 @@ import errno
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 from typing import TypeAlias
 
 from attrs import define, field
@@ -30,6 +31,8 @@ from swarm.testing.sim.machine import SimMachine
 Writes: TypeAlias = frozenset[int]
 NO_WRITES: Writes = frozenset()
 BYTES_PER_WRITE = 4096
+VOLUMES_ROOT = Path("/simulated/volumes")
+"""The path under which other simulated programs find the volumes' folders."""
 
 
 class ProcedureInterrupted(BaseException):
@@ -231,7 +234,7 @@ class VolumeDisk:
 
     def list_names(self, volume: str) -> set[str]:
         folder = self._get_folder(volume)
-        return {*folder.trees, *folder.notes}
+        return {*(name.partition("/")[0] for name in folder.trees), *folder.notes}
 
     def read_note(self, volume: str, name: str) -> VolumeNote | None:
         return self._folders[volume].notes.get(name) if volume in self._folders else None
@@ -261,15 +264,25 @@ class VolumeDisk:
         self.receive(volume, new_name, source)
 
     def delete(self, volume: str, name: str) -> None:
-        if self.find_directory(volume, name) is not None:
+        trees = self._folders[volume].trees if volume in self._folders else {}
+        for doomed in sorted((other for other in trees if other == name or other.startswith(f"{name}/")), reverse=True):
             self._begin_disk_change()
-            del self._folders[volume].trees[name]
+            del trees[doomed]
             self.removals += 1
 
     def flush(self, volume: str) -> None:
         self._begin_disk_change()
         for tree in self._get_folder(volume).trees.values():
             tree.flushed = tree.writes
+
+    def locate(self, volume: str, name: str) -> Path:
+        return VOLUMES_ROOT / volume / name
+
+    def read_free_bytes(self, volume: str) -> int | None:
+        return 0 if self.machine.is_full else None
+
+    def is_directory(self, volume: str, name: str) -> bool:
+        return self.find_directory(volume, name) is not None
 
     def is_empty(self, volume: str, name: str) -> bool:
         return not self._require_directory(volume, name).writes
@@ -287,3 +300,9 @@ class VolumeDisk:
     def measure(self, volume: str, name: str) -> DirectoryMeasurement:
         tree = self._require_directory(volume, name)
         return DirectoryMeasurement(BYTES_PER_WRITE * len(tree.writes), tree.written_at)
+
+
+def split_directory_path(path: Path) -> tuple[str, str]:
+    """Return the volume and the directory name of a path below `VOLUMES_ROOT`. This reverses `VolumeDisk.locate`."""
+    volume, _, name = str(path.relative_to(VOLUMES_ROOT)).partition("/")
+    return volume, name

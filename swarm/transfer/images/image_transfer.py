@@ -94,7 +94,7 @@ class ImageTransfer:
         if entry is None:  # images are immutable, so there is nothing to push for a known one
             digest = await self._push_image(image_id, on_progress)
             manifests = await self._read_manifests(digest)
-            layers, platform = _map_blob_sizes(manifests), await self._find_platform(image_id, manifests)
+            layers, platform = map_blob_sizes(manifests), await self._find_platform(image_id, manifests)
             entry = CatalogEntry(
                 digest, name.name, image_id, sum(layers.values()), layers, manifests=manifests, platform=platform
             )
@@ -215,7 +215,7 @@ class ImageTransfer:
             if self._blobs.find(digest) is None:
                 # The engine compressed the layers differently. The result is usable only if it is still the same image.
                 manifests = await self._read_manifests(local_digest)
-                if _collect_config_digests(manifests) & _collect_config_digests(entry.manifests):
+                if collect_config_digests(manifests) & collect_config_digests(entry.manifests):
                     merged = {**entry.manifests, **manifests}
                     self._catalog.put(evolve(entry, local_digest=local_digest, manifests=merged))
                 else:
@@ -252,12 +252,36 @@ class ImageTransfer:
             local_digest = redirect.digest
             layers = await self._fetch_manifests(local_digest, evolve(sources, image=local_digest))
             substitutes = await self._read_manifests(local_digest)
-            if not _collect_config_digests(substitutes) & _collect_config_digests(manifests):
+            if not collect_config_digests(substitutes) & collect_config_digests(manifests):
                 raise BlobError(
                     f"the substitute {local_digest} offered by another node does not match the requested image"
                 ) from None
             manifests |= substitutes
             id = await self._pull_image(local_digest, layers, on_progress)
+        return await self._record_pulled_image(request, id, local_digest, manifests, layers)
+
+    async def install(
+        self,
+        image: str,
+        cached_digest: str,
+        manifests: Mapping[str, str],
+        layers: Mapping[str, int],
+        names: tuple[SharedName, ...],
+    ) -> None:
+        """Pull the manifest `cached_digest`, whose blobs are all cached, and serve it as `image`, which is `NAME@DIGEST`.
+
+        The engine does not get NAME as a tag, because only the leader knows whether that is allowed. Raises `EngineError`.
+        """
+        id = await self._pull_image(cached_digest, layers, ignore_progress)
+        local_digest = "" if image.endswith(cached_digest) else cached_digest
+        request = FetchImage(image, (), "", assigns_name=False, names=names)
+        await self._record_pulled_image(request, id, local_digest, manifests, layers)
+
+    async def _record_pulled_image(
+        self, request: FetchImage, id: str, local_digest: str, manifests: Mapping[str, str], layers: Mapping[str, int]
+    ) -> CatalogEntry:
+        """Name an image that the engine has pulled from the loopback registry, and add it to the catalog."""
+        name, _, digest = request.image.partition("@")
         size, now = sum(layers.values()), self._clock.now()
         entry = CatalogEntry(digest, add_default_tag(name), id, size, layers, True, now, manifests, local_digest)
         entry = evolve(entry, platform=await self._find_platform(id, manifests), names=request.names)
@@ -272,7 +296,7 @@ class ImageTransfer:
         """Pull an image from the loopback registry, and return its image ID. The image's manifest must already be cached."""
         progress: dict[str, tuple[int, int]] = {}
         name, manifests = f"{self._repository}@{digest}", await self._read_manifests(digest)
-        with self._blobs.pin([*manifests, *_map_blob_sizes(manifests)]):
+        with self._blobs.pin([*manifests, *map_blob_sizes(manifests)]):
             try:
                 async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
                     async for message in messages:
@@ -306,7 +330,7 @@ class ImageTransfer:
         async with trio.open_nursery() as nursery:
             for layer in layers:
                 nursery.start_soon(download, layer)
-        name, contents = f"{self._repository}@{digest}", _map_blob_sizes(manifests)
+        name, contents = f"{self._repository}@{digest}", map_blob_sizes(manifests)
         async with aclosing(stream_oci_archive(self._blobs, name, digest, manifests, contents)) as archive:
             await self._engine.load(archive)
 
@@ -410,13 +434,13 @@ class ImageTransfer:
         return self._engine_directory
 
 
-def _map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
+def map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
     """Return the sizes of all layers and configurations, by digest."""
     descriptors = [descriptor for text in manifests.values() for descriptor in _list_descriptors(json.loads(text))]
     return {str(descriptor["digest"]): int(descriptor["size"]) for descriptor in descriptors}
 
 
-def _collect_config_digests(manifests: Mapping[str, str]) -> set[str]:
+def collect_config_digests(manifests: Mapping[str, str]) -> set[str]:
     """Return the digests of the image configurations.
 
     A configuration lists the digests of the uncompressed layers, so two manifests with the same configuration describe

@@ -22,24 +22,12 @@ async def stream_oci_archive(
     layers and configurations. Blobs that are not cached are omitted, which the layout permits. The caller must
     pin the blobs.
     """
-    root = manifests[digest].encode()
-    descriptor = {
-        "mediaType": detect_media_type(json.loads(root)),
-        "digest": digest,
-        "size": len(root),
-        "annotations": {IMAGE_NAME_ANNOTATION: name},
-    }
-    documents = {
-        "oci-layout": json.dumps({"imageLayoutVersion": "1.0.0"}),
-        "index.json": json.dumps({"schemaVersion": 2, "manifests": [descriptor]}),
-        **{_format_blob_path(key): text for key, text in manifests.items()},
-    }
-    for path, text in documents.items():
+    for path, text in build_layout_documents(name, digest, manifests).items():
         data = text.encode()
         yield _build_header(path, len(data)) + data + _build_padding(len(data))
     for blob in map(blobs.find, contents):
         if blob is not None and blob.is_whole:
-            yield _build_header(_format_blob_path(blob.digest), blob.size)
+            yield _build_header(format_blob_path(blob.digest), blob.size)
             async with aclosing(blob.read()) as chunks:
                 async for chunk in chunks:
                     yield chunk
@@ -47,7 +35,24 @@ async def stream_oci_archive(
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _format_blob_path(digest: str) -> str:
+def build_layout_documents(name: str, digest: str, manifests: Mapping[str, str]) -> dict[str, str]:
+    """Return the text of every file of an image layout but the layers and configurations, by path."""
+    root = manifests[digest].encode()
+    descriptor = {
+        "mediaType": detect_media_type(json.loads(root)),
+        "digest": digest,
+        "size": len(root),
+        "annotations": {IMAGE_NAME_ANNOTATION: name},
+    }
+    return {
+        "oci-layout": json.dumps({"imageLayoutVersion": "1.0.0"}),
+        "index.json": json.dumps({"schemaVersion": 2, "manifests": [descriptor]}),
+        **{format_blob_path(key): text for key, text in manifests.items()},
+    }
+
+
+def format_blob_path(digest: str) -> str:
+    """Return the path of a blob within an image layout."""
     return f"blobs/{digest.replace(':', '/')}"
 
 

@@ -19,7 +19,6 @@ import json
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlencode
 
 import cattrs
@@ -48,29 +47,16 @@ from swarm.transfer.peers import DialPeer
 from swarm.transfer.state_files import PAUSED_CONTAINERS_FILE
 from swarm.transfer.volumes import passes
 from swarm.transfer.volumes.access import EngineVolumes
+from swarm.transfer.volumes.capture import COPY_PASSES_MAX, LONG_PAUSE_THRESHOLD_S, ChangeCapture
 from swarm.transfer.volumes.execution import UnknownTransferToken
 from swarm.transfer.volumes.pauses import ContainerPauses, PauseFile
 from swarm.transfer.volumes.resync import accept_manifest, needs_manifest, send_manifest
 from swarm.wire.addresses import split_address
 
 REPLICATION_URL_PREFIX = "/copies/"
-CONTAINER_PAUSE_MAX_S = 10.0
-"""The longest pause in seconds. A replication round that would pause the containers for longer is abandoned."""
-LONG_PAUSE_THRESHOLD_S = 2.0
-"""The pause duration, in seconds, that counts as long. A replication round that fails after a long pause is abandoned
-instead of retried, because each retry would pause the containers again.
-"""
-HEALTH_PROBE_INTERVAL_MAX_S = 60.0
-"""The maximum health check interval, in seconds, of a container that a replication round waits for. The round does not
-wait for the health probe of a container with a longer interval.
-"""
-HEALTH_PROBE_WAIT_MAX_S = 75.0
-"""The longest wait for health probes. It must stay below the target's timeout, `passes.READ_TIMEOUT_S`."""
-HEALTH_PROBE_POLL_INTERVAL_S = 1.0
 PAUSE_TOO_LONG_STATUS = 422
 UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
 """The error message for an unknown transfer token. Target nodes of all releases match on this text, so it must not change."""
-COPY_PASSES_MAX = 4
 ORIGIN_ID_BYTES = 8
 FAILOVER_ADVICE = (
     "to fail over to the last replica, power off the volume's primary node and run `swarm node fence NODE`"
@@ -141,6 +127,8 @@ class VolumeReplication:
         """Maps a group's first volume to its last completed round."""
         self._disk_threads = trio.CapacityLimiter(2)
         self._pauses = ContainerPauses(engine, PauseFile(self._paused_file))
+        self.capture = ChangeCapture(engine, self._pauses)
+        """Local snapshots use this object too, so that their pauses never overlap with those of a replication round."""
 
     @property
     def has_work(self) -> bool:
@@ -204,7 +192,7 @@ class VolumeReplication:
     async def _handle_volume_group_request(self, request: HttpRequest, outgoing: _OutgoingSnapshot) -> HandlerResult:
         try:
             if request.get_query_value("origins"):
-                await self._wait_for_health_probes(outgoing)
+                await self.capture.wait_for_health_probes(outgoing.senders)
             paused_s = await self._take_snapshot(outgoing) if request.get_query_value("hold") else 0.0
             # Verify after the snapshot, because a volume without containers can be deleted while it is being read.
             origins = await self._verify_volumes(outgoing)
@@ -232,48 +220,12 @@ class VolumeReplication:
             origins[name] = await threads.run_sync(replica_records.ensure_origin_id, directory, new_origin)
         return origins
 
-    async def _wait_for_health_probes(self, outgoing: _OutgoingSnapshot) -> None:
-        """Wait until the containers have passed a health probe since their start or their last pause.
-
-        The engine restarts its probe timer at each unpause. If rounds were more frequent than probes, no probe would ever run: a
-        new task would never become healthy, and a hung one would never be replaced. The wait comes before the round's passes, so
-        that what is written meanwhile does not lengthen the pause.
-        """
-        with trio.move_on_after(HEALTH_PROBE_WAIT_MAX_S):
-            for container in await self._list_containers(outgoing):
-                while _is_health_probe_due(await self._engine.inspect_container(container)):  # noqa: ASYNC110
-                    await trio.sleep(HEALTH_PROBE_POLL_INTERVAL_S)
-
     async def _take_snapshot(self, outgoing: _OutgoingSnapshot) -> float:
         """Save the remaining changes of all volumes, and return for how many seconds the containers were paused."""
-        async with self._pauses.lock():
-            containers, started_at = await self._list_containers(outgoing), trio.current_time()
-            try:
-                changes, paused_s = await self._save_changes_while_paused(outgoing, containers)
-            except (TreeCopyError, EngineError, OSError) as error:
-                if containers and trio.current_time() - started_at >= LONG_PAUSE_THRESHOLD_S:
-                    raise PauseTooLong(str(error)) from None
-                raise
+        captured = await self.capture.capture(outgoing.senders, self._directory)
         replica_records.discard_snapshots(outgoing.saved_changes.values())
-        outgoing.saved_changes = dict(zip(outgoing.senders, changes, strict=True))
-        return round(paused_s, 3) if containers else 0.0
-
-    async def _save_changes_while_paused(
-        self, outgoing: _OutgoingSnapshot, containers: list[str]
-    ) -> tuple[list[HeldSnapshot], float]:
-        async with self._pauses.pause(containers) as pause:
-            changes = await threads.run_sync(
-                replica_records.capture_snapshots, outgoing.senders.values(), self._directory, CONTAINER_PAUSE_MAX_S
-            )
-        # The engine unpauses a container in order to stop it, and a new container was never paused. Either may have written.
-        if not pause.was_uninterrupted or await self._list_containers(outgoing) != containers:
-            replica_records.discard_snapshots(changes)
-            raise TreeCopyError("a container started or stopped during the snapshot")
-        return changes, pause.duration_s
-
-    async def _list_containers(self, outgoing: _OutgoingSnapshot) -> list[str]:
-        """Return the sorted names of the running containers that mount any of the volumes."""
-        return sorted({user for name in outgoing.senders for user in await self._engine.list_volume_consumers(name)})
+        outgoing.saved_changes = captured.changes
+        return captured.paused_s
 
     # --- receiving -------------------------------------------------------------------------------------------------
     async def receive(self, request: ReceiveSnapshot) -> ReplicaReceived:
@@ -446,14 +398,3 @@ class VolumeReplication:
 
 def _build_request_target(request: ReceiveSnapshot, query: Mapping[str, object]) -> str:
     return f"{REPLICATION_URL_PREFIX}{request.token}?{urlencode(query)}"
-
-
-def _is_health_probe_due(container: Mapping[str, Any] | None) -> bool:
-    """Return whether a container is waiting for a health probe that is due soon. After a pause, the engine reports the
-    container as "unhealthy" until a probe succeeds.
-    """
-    if container is None or container["State"]["Status"] != "running":
-        return False
-    interval_ns = (container["Config"].get("Healthcheck") or {}).get("Interval") or 0  # 0 is the default of 30 s
-    status = (container["State"].get("Health") or {}).get("Status")
-    return status in ("starting", "unhealthy") and interval_ns <= HEALTH_PROBE_INTERVAL_MAX_S * 1e9

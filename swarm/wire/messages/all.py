@@ -5,6 +5,8 @@ from __future__ import annotations
 from swarm.wire.messages import (
     alerts,
     audit,
+    backup_jobs,
+    backups,
     ca,
     certificates,
     control,
@@ -28,6 +30,7 @@ from swarm.wire.messages import (
     overview,
     raft,
     rebalance,
+    recovery,
     roots,
     routes,
     secrets,
@@ -37,6 +40,7 @@ from swarm.wire.messages import (
     usage,
     users,
     volume_moves,
+    volume_restores,
     volumes,
     what_if,
 )
@@ -44,6 +48,8 @@ from swarm.wire.messages import (
 __all__ = [
     "alerts",
     "audit",
+    "backup_jobs",
+    "backups",
     "ca",
     "certificates",
     "control",
@@ -67,6 +73,7 @@ __all__ = [
     "overview",
     "raft",
     "rebalance",
+    "recovery",
     "roots",
     "routes",
     "secrets",
@@ -76,6 +83,7 @@ __all__ = [
     "usage",
     "users",
     "volume_moves",
+    "volume_restores",
     "volumes",
     "what_if",
 ]

@@ -15,6 +15,7 @@ from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.one_off import OneOffSpec
 from swarm.model.union_tags import union_tag
+from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, USERS, At, Lane, wire_message
 
@@ -52,7 +53,9 @@ class PortConnection:
     """Whether to check only that the port could be forwarded, without connecting to it."""
 
 
-ExecOperation: TypeAlias = ExecSpec | OneOffSpec | FileCopySpec | FindFile | EngineConnection | PortConnection
+ExecOperation: TypeAlias = (
+    ExecSpec | OneOffSpec | FileCopySpec | FindFile | EngineConnection | PortConnection | VolumeArchiveSpec
+)
 
 
 @frozen
@@ -82,7 +85,7 @@ class ExecOutput:
     is_direct: bool = False
     """Whether the process's terminal was passed directly to the client, over the socket that the client named in `inbox`."""
     notice: str = ""
-    """A message about a one-off task, such as why it has not started yet. Such an item does not signal the start."""
+    """A progress message, such as why a one-off task has not started yet. Such an item does not signal the start."""
 
 
 @wire_message("exec.input", to="exec", at=At.NODE, roles=NODES, lane=Lane.BULK)
@@ -98,7 +101,8 @@ class ReadExecInput(Subscribe[ExecInput]):
 class RunExec(Subscribe[ExecOutput]):
     """Run an exec process in a task, identified by service, slot or task ID.
 
-    With a `OneOffSpec`, `who` is a service, and the command runs in a new one-off task of that service.
+    With a `OneOffSpec`, `who` is a service, and the command runs in a new one-off task of that service. With a
+    `VolumeArchiveSpec`, `who` is a volume.
 
     Fails with NOT_FOUND if nothing matches, and with PRECONDITION if no matching task is running.
     """
@@ -124,6 +128,22 @@ class RunExecOnNode(Subscribe[ExecOutput]):
     """The target task. Empty for operations that do not involve a task."""
     wanted: ExecOperation
     session: str
+    grant: ArchiveGrant | None = None
+    """Set if and only if `wanted` is a `VolumeArchiveSpec`."""
+
+
+@wire_message("volumes.commit_import", to="control", at=At.LEADER, roles=MANAGERS)
+@frozen
+class CommitVolumeImport(Request[None]):
+    """Commit the archive that a node has staged as the volume's new generation. Repeating the request causes no second
+    swap.
+    """
+
+    node_id: NodeId
+    grant: ArchiveGrant
+    is_confirmed: bool = False
+    person: str = ""
+    """The name of the user. Empty for an operator of the calling manager."""
 
 
 @wire_message("control.note_program", to="control", at=At.LEADER, roles=MANAGERS)

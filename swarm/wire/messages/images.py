@@ -38,6 +38,8 @@ class ImageHolders:
     """Whether the requesting node may tag the image with the requested name."""
     names: tuple[SharedName, ...] = ()
     """The names under which the image was shared. Set only if the request has a name."""
+    wait_reason: str = ""
+    """Set if no node has the image, but a backup may provide it. The node must then wait instead of asking a registry."""
 
 
 @wire_message("images.find", to="images", at=At.LEADER, roles=NODES)

@@ -11,11 +11,13 @@ from attrs import asdict, frozen
 
 from swarm.model.objects import Service
 from swarm.model.stacks import FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
+from swarm.plan.stacks.declarations import BACKUP_STEP_KIND
 from swarm.plan.stacks.reports import DeployResult as DeployResult
 from swarm.plan.stacks.reports import ReleaseProgress as ReleaseProgress
 from swarm.plan.stacks.reports import StackProblem as StackProblem
 from swarm.plan.stacks.reports import StepProgress as StepProgress
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.control import CreateService, RemoveService, UpdateService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork
@@ -140,6 +142,9 @@ def build_step_request(
         return CreateCsiVolume(next(volume for volume in declaration.volumes if volume.name == name))
     if step.kind == "volume":
         return SetVolumeReplication(**asdict(next(rule for rule in declaration.copies if rule.name == name)))
+    if step.kind == BACKUP_STEP_KIND:
+        backup = next(rule for rule in declaration.backups if rule.name == name)
+        return SetBackupPolicy(**asdict(backup, recurse=False))
     if step.kind != "service":
         file = next(file for file in declaration.files if (file.kind.value, file.name) == (step.kind, name))
         request_type = CreateFile if is_new else UpdateFile

@@ -15,8 +15,10 @@ from attrs import evolve, frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention
+from swarm.model.backups.connections import is_target_name
 from swarm.model.ingress.names import find_host_problem
 from swarm.model.one_off import OneOffSpec
+from swarm.model.volumes.archives import ArchiveAction, VolumeArchiveSpec
 from swarm.plan.exec import format_command
 from swarm.wire.messages.exec import FindFile, PortConnection
 
@@ -108,6 +110,12 @@ def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
             return evolve(access, is_repetitive=not is_check)
         case FindFile(path=path):  # one step of a file copy
             return AuditOperation(f"{kind}.stat", _format_object_names(kind, [name]), path, AuditTiming.NEVER)
+        case VolumeArchiveSpec(action=ArchiveAction.STAT, path=path):
+            return AuditOperation("volume.stat", _format_object_names("volume", [name]), path, AuditTiming.NEVER)
+        case VolumeArchiveSpec(action=ArchiveAction.IMPORT, is_confirmed=is_confirmed):
+            return _describe_host_change("volume.import", name, detail="may replace data" * is_confirmed)
+        case VolumeArchiveSpec(action=action, path=path):
+            return describe_access(f"volume.{action}", name, detail=path)
     return describe_access(f"{kind}.connect-engine", name)
 
 
@@ -135,6 +143,51 @@ def _describe_node_change(request: Any) -> AuditOperation:
     )
 
 
+def _join_details(parts: Mapping[str, object]) -> str:
+    """Return the keys whose values are true, separated by semicolons."""
+    return "; ".join(text for text, applies in parts.items() if applies)
+
+
+def _describe_target_change(verb: str, name: str, detail: str = "", *, is_dry_run: bool = False) -> AuditOperation:
+    """Describe a request about a backup target. An invalid name is left out, because it may be a URL with credentials."""
+    names = filter(is_target_name, [name])
+    return _describe_store_change(f"backup-target.{verb}", *names, detail=detail, is_dry_run=is_dry_run)
+
+
+def _describe_target_update(request: Any) -> AuditOperation:
+    credentials = request.environment, request.ssh_key, request.known_hosts, request.ca_certificate
+    settings = request.cluster_schedule, request.cluster_keep, request.check_schedule
+    parts = {
+        "address changed": request.url is not None,
+        "credentials changed": any(value is not None for value in credentials),
+        "schedule or retention changed": any(value is not None for value in settings),
+        "read-only" if request.is_read_only else "read-write": request.is_read_only is not None,
+        "forced": request.force,
+    }
+    return _describe_target_change("update", request.name, _join_details(parts))
+
+
+def _describe_backup_policy_change(request: Any) -> AuditOperation:
+    parts = {
+        "backups stopped": request.target == "",
+        f"to {request.target}": is_target_name(request.target or ""),
+        "schedule changed": request.schedule is not None,
+        "retention changed": request.keep is not None,
+    }
+    return _describe_store_change("volume.set-backup", request.name, detail=_join_details(parts))
+
+
+def _describe_restore(request: Any) -> AuditOperation:
+    parts = {
+        f"backup {request.snapshot}": request.snapshot,
+        "backup selected by time": request.at is not None,
+        f"as {request.new_name}": request.new_name,
+        f"on {request.node}": request.node,
+        "confirmed": request.is_confirmed,
+    }
+    return _describe_store_change("volume.restore", request.name, detail=_join_details(parts))
+
+
 def _describe_credential_request(kind: str, is_rotated: bool, *names: str) -> AuditOperation:
     return _describe_store_change(f"{kind}.rotate", *names) if is_rotated else describe_access(f"{kind}.read", *names)
 
@@ -147,6 +200,14 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "certificates.remove": lambda m: _describe_certificate_change("certificate.remove", *m.hosts),
     "certificates.renew": lambda m: _describe_certificate_change("certificate.renew", m.host),
     "alerts.test_webhooks": lambda m: _describe_host_change("webhook.test", *filter(is_webhook_name, m.names)),
+    "backups.add_target": lambda m: _describe_target_change(
+        "create", m.name, "read-only" * m.is_read_only, is_dry_run=m.plan_only
+    ),
+    "backups.back_up_volume": lambda m: _describe_store_change("volume.backup", m.name),
+    "backups.remove_target": lambda m: _describe_target_change("remove", m.name),
+    "backups.set_policy": _describe_backup_policy_change,
+    "backups.start_operations": lambda m: _describe_target_change("run", m.name, m.kind.value),
+    "backups.update_target": _describe_target_update,
     "ca.join": lambda m: _describe_store_change("node.join"),
     "control.backup": lambda m: describe_access("cluster.backup"),
     "control.cluster.update": lambda m: _describe_store_change("cluster.update"),
@@ -200,6 +261,9 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "token.create": lambda m: _describe_store_change("token.create", detail=f"for a {m.role.name.lower()}"),
     "token.remove": lambda m: _describe_store_change("token.remove", *m.ids),
     "uploads.open": lambda m: _describe_host_change("image.upload", m.name, detail=m.image_id, is_dry_run=m.plan_only),
+    "restores.cancel": lambda m: _describe_store_change("volume.cancel-restore", m.name),
+    "restores.confirm": lambda m: _describe_store_change("volume.confirm-restore", m.name),
+    "restores.start": _describe_restore,
     "volumes.copies": lambda m: _describe_store_change("volume.set-replicas", m.name),
     "volumes.move": lambda m: _describe_store_change("volume.move", m.name, detail=f"to {m.node}"),
     "volumes.promote": lambda m: _describe_store_change("volume.promote", m.name),
@@ -211,6 +275,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
 
 DENIALS_ONLY_TAGS: Final = frozenset("""
     alerts.list alerts.list_webhooks certificates.list
+    backups.follow_operation backups.list backups.list_targets control.recovery.get restores.get
     agent.check_leave audit.read ca.renew_expired ca.root control.cluster.get control.cluster.watch control.events
     control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
     control.service.history control.service.list control.service.progress control.service.why control.task.get
@@ -242,7 +307,8 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     images.assign_upload images.publish_upload uploads.chunk_there uploads.complete_there uploads.open_there
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
-    volumes.set_aside
+    volumes.commit_import volumes.set_aside
+    backups.follow_jobs backups.report_progress backups.report_result
     ingress.confirm ingress.follow
     one-off.create one-off.lease
     traffic.node.counters traffic.node.logs

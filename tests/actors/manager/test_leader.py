@@ -39,6 +39,10 @@ PLANNERS = (
     "moves",
     "copies",
     "parted",
+    "backups",
+    "volume-restores",
+    "image-backups",
+    "recovery",
 )
 
 

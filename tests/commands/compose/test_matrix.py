@@ -47,6 +47,7 @@ AROUND = {
     "services.NAME.configs[]": "{source: own}",
     "networks.NAME": "{}",
     "volumes.NAME.x-copies": "{}",
+    "volumes.NAME.x-backup": "{to: near}",
     "volumes.NAME.x-cluster-spec.secrets[]": "{key: k, secret: s}",
     "secrets.NAME": "{environment: KEY}",
     "configs.NAME": "{content: c}",
@@ -135,9 +136,11 @@ VALUES: dict[str, str] = {
     "networks.NAME.ipam": "{config: [{subnet: 10.8.0.0/16}]}",
     "networks.NAME.ipam.config[]": "{subnet: 10.8.0.0/16}",
     "volumes.NAME": """{
-        external: true, driver: nfs, driver_opts: {a: b}, labels: {a: b}, name: other, x-home: any, x-copies: {}
+        external: true, driver: nfs, driver_opts: {a: b}, labels: {a: b}, name: other, x-home: any, x-copies: {},
+        x-backup: {to: far}
     }""",
     "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy, max_age: 3h}",
+    "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all}",
     "volumes.NAME.x-cluster-spec": """{
         access_mode: {scope: multi}, accessibility_requirements: {requisite: [{segments: {zone: a}}]},
         capacity_range: {required_bytes: 1G}, secrets: [{key: k, secret: s}], availability: pause, group: g

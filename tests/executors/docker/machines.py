@@ -130,6 +130,7 @@ def create_lan(count: int) -> Iterator[tuple[Machine, list[Machine]]]:
         hub.run("ip", "addr", "add", f"{WORLD}/24", "dev", "wire")
         hub.run("ip", "addr", "add", f"{PREFIX_IPV6}fe/64", "dev", "wire", "nodad")
         hub.run("ip", "link", "set", "wire", "up")
+        hub.run("ip", "link", "set", "lo", "up")
         world = subprocess.Popen(
             [*hub.inside, "busybox", "httpd", "-f", "-p", f"{WORLD}:80", "-h", str(directory / "www")]
         )

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.changes import Advance, Update
+from swarm.model.changes import Advance, Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode
@@ -41,6 +41,7 @@ from swarm.model.states import (
     PublishMode,
     RestartCondition,
     Role,
+    TaskOrigin,
     TaskState,
     UpdateOrder,
     UpdateState,
@@ -228,6 +229,17 @@ def test_checker_detects_a_stop_before_the_pull(monkeypatch: pytest.MonkeyPatch)
     world.declare(make_web("v2"))
     with pytest.raises(AssertionError, match="before its node had image v2"):
         world.run()
+
+
+@pytest.mark.parametrize("is_same_node", [True, False])
+def test_checker_pairs_a_stopped_global_task_only_with_a_step_on_its_node(is_same_node: bool) -> None:
+    world, checker = start_world(mode=Global()), EarlyStopChecker()
+    old, other = world.running()[:2]
+    world.declare(make_web("v2", mode=Global()))
+    node = (old if is_same_node else other).node_id
+    step = evolve(old, id="step", node_id=node, origin=TaskOrigin.UPDATE, revision=old.revision + 1)
+    checker.check_event(world.store, Event(Kind.TASK, old, evolve(old, desired=TaskState.SHUTDOWN)))
+    assert bool(checker.check_event(world.store, Event(Kind.TASK, None, step))) == is_same_node
 
 
 def test_checker_detects_a_stop_before_a_dependency_is_met(monkeypatch: pytest.MonkeyPatch) -> None:

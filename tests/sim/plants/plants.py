@@ -21,6 +21,7 @@ from attrs import evolve
 from tests.sim.elections import elections, kill_leader_after_commit
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.plants import (
+    backups,
     copies,
     drivers,
     exec_processes,
@@ -69,7 +70,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *placement.PLANTS, *state.PLANTS, *field.PLANTS, *log_loss.PLANTS, *mesh.PLANTS, *roots.PLANTS, *locks.PLANTS,
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *leases.WITHOUT_GUARD,
         *rebalancing.PLANTS, *images.PLANTS, *ingress.PLANTS,
-        *volume_plants.PLANTS, *copies.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
+        *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS,
     )
 }  # fmt: skip
@@ -128,6 +129,8 @@ STORIES = {
 """Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
 VOLUME_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in (volume_plants.PLANTS | copies.PLANTS).items()}
 """The plants for the random volume scenarios, each with a seed that has found it. That seed is tried first."""
+BACKUP_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in backups.PLANTS.items()}
+"""The same for the plants that need the feature `volume-backups`."""
 
 
 @contextmanager
@@ -158,6 +161,11 @@ def count_seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tu
     story = STORIES.get(name)
     if name in VOLUME_SEEDS:
         setting, seeds = evolve(VOLUME_SETTING, log=setting.log), _list_similar_seeds(VOLUME_SEEDS[name], len(seeds))
+    elif name in BACKUP_SEEDS:
+        setting, seeds = (
+            evolve(VOLUME_SETTING, log=setting.log, features="volume-backups"),
+            [BACKUP_SEEDS[name], *seeds[1:]],
+        )
     for number, seed in enumerate(seeds, 1):
         with plant_bug(name):
             outcome = setting.run(seed, story)

@@ -21,6 +21,7 @@ from tests.sim.storm.disasters import recover_from_backup, recover_with_new_clus
 from tests.sim.storm.features.base import Action, Draw, Story
 from tests.sim.storm.features.catalog import FEATURES, select_features
 from tests.sim.storm.features.containers import REGISTRY_IMAGE
+from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.features.volumes import Copies, Volumes
 from tests.sim.storm.storm import CONVERGE_S, FIRST_SERVICES, HOME, Storm
 
@@ -53,6 +54,24 @@ NARROW_THEMES = {
 """The themes used by one seed in ten, for sequences that almost any other action would undo. They inject one fault at a
 time.
 """
+BACKUP_THEME = (
+    "back_up_volume", "restore_volume", "restore_as_copy", "cancel_restore", "set_backup_policy", "maintain_target",
+    "update_target", "use_spare_target", "replicate", "drain", "back_up",
+    "volume-crash-point", "volume-node-cut-off", "volume-disk-full",
+    "backup-target-down", "backup-target-slow", "backup-credentials-refused", "backup-password-refused",
+    "backup-restic-missing", "backup-restic-killed", "backup-files-unreadable", "backup-daemon-killed",
+)  # fmt: skip
+"""The theme of half of the seeds that have the feature `volume-backups`."""
+
+
+def select_volume_features(choice: str, seed: str) -> str:
+    """Return the features of a seed: the fixed ones, and `volume-backups` if `choice` selects it.
+
+    That feature is optional because it changes the whole scenario, and the seeds of most planted bugs were recorded
+    without it.
+    """
+    has_backups = VolumeBackups.name in select_features(choice, seed)
+    return f"{VOLUME_FEATURES},{VolumeBackups.name}" if has_backups else VOLUME_FEATURES
 
 
 def draw_theme(seed: str) -> tuple[str, ...]:
@@ -103,6 +122,11 @@ class VolumeStorm(Storm):
         for feature in story.features:
             await feature.check()
 
+    def _draw_theme(self) -> tuple[str, ...]:
+        seed = self.story.world.seed
+        has_backups = self.story.feature(VolumeBackups) is not None and not _is_narrow(seed)
+        return BACKUP_THEME if has_backups and Draw(f"backup theme of {seed}").one_in(2) else draw_theme(seed)
+
     async def _drain(self, id: NodeId) -> None:
         if (node := self.story.world.checkers.store.node(id)) is not None:
             await self.story.ask(UpdateNode(id, node.version, evolve(node.spec, availability=Availability.DRAIN)))
@@ -129,8 +153,8 @@ class VolumeStorm(Storm):
             actions.append(partial(self._role, world))
         for feature in self.story.features:
             own = feature.actions()
-            actions += own if isinstance(feature, Volumes | Copies) else dict.fromkeys(own)
-        if theme := draw_theme(world.seed):
+            actions += own if isinstance(feature, Volumes | Copies | VolumeBackups) else dict.fromkeys(own)
+        if theme := self._draw_theme():
             actions += [feature.fail_back for feature in self.story.features if isinstance(feature, Volumes)]
             return [action for action in actions if getattr(action, "func", action).__name__ in theme]
         draw = Draw(f"actions {world.seed}")
@@ -150,9 +174,10 @@ class VolumeStorm(Storm):
 
         draw = Draw(f"faults {world.seed}")
         kept = [name for name in (*FAULTS, *aimed) if not draw.one_in(3)] or [*FAULTS]
-        if theme := draw_theme(world.seed):
+        if theme := self._draw_theme():
             kept = [name for name in (*FAULTS, *aimed) if name in theme]
-        return [partial(inject, name) for name in kept for _ in range(5 if name.startswith("volume") else 1)]
+        weight = 1 if theme is BACKUP_THEME else 5
+        return [partial(inject, name) for name in kept for _ in range(weight if name.startswith("volume") else 1)]
 
     async def _rage(self, actions: list[Action], faults: list[Action], minutes: float) -> None:
         """Run actions and faults at random, at rates that differ from seed to seed."""

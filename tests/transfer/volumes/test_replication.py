@@ -33,6 +33,7 @@ from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import DialPeer
 from swarm.transfer.state_files import PAUSED_CONTAINERS_FILE
+from swarm.transfer.volumes import capture
 from swarm.transfer.volumes import replication as module
 from swarm.transfer.volumes.execution import catch_volume_errors
 from swarm.transfer.volumes.replication import VolumeReplication
@@ -214,7 +215,7 @@ async def test_containers_are_unpaused_after_any_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     async with pair(tmp_path) as them:
-        monkeypatch.setattr(module, "CONTAINER_PAUSE_MAX_S", 0.0)
+        monkeypatch.setattr(capture, "CONTAINER_PAUSE_MAX_S", 0.0)
         assert "XFS or btrfs" in expect_failure(await them.copy("m1")).text and not them.here.paused
         monkeypatch.undo()
         them.here.users, them.here.paused = ["a", "held by hand"], ["held by hand"]
@@ -350,7 +351,7 @@ async def test_interrupted_pause_is_always_undone(
 
 async def test_round_that_exceeds_pause_limit_is_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
-        monkeypatch.setattr(module, "CONTAINER_PAUSE_MAX_S", 0.0)
+        monkeypatch.setattr(capture, "CONTAINER_PAUSE_MAX_S", 0.0)
         assert expect_failure(await them.copy("m1")).kind is FailureKind.PAUSE_TOO_LONG
 
 
@@ -401,7 +402,7 @@ def describe_container(status: str, *, interval_s: int = 0, is_paused: bool = Fa
 
 @pytest.mark.parametrize("status", ["starting", "unhealthy"])
 async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: str) -> None:
-    monkeypatch.setattr(module, "HEALTH_PROBE_POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(capture, "HEALTH_PROBE_POLL_INTERVAL_S", 0.01)
     async with pair(tmp_path) as them, trio.open_nursery() as nursery:
         them.here.containers["db.1.x"] = describe_container(status)
         nursery.start_soon(them.copy, "m1")
@@ -424,7 +425,7 @@ async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytes
 async def test_round_proceeds_without_a_probe(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, container: dict[str, Any], limit_s: float
 ) -> None:
-    monkeypatch.setattr(module, "HEALTH_PROBE_WAIT_MAX_S", limit_s)
+    monkeypatch.setattr(capture, "HEALTH_PROBE_WAIT_MAX_S", limit_s)
     async with pair(tmp_path) as them:
         them.here.containers["db.1.x"] = container
         with trio.fail_after(30):

@@ -9,12 +9,14 @@ from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorApiActor, clos
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
+from swarm.model.backups.recovery import RecoveryStatus
 from swarm.model.changes import Transaction
 from swarm.model.ids import ClusterId
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings, IngressSettings
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.recovery_status import build_recovery_status
 from swarm.plan.requests import lookup, settings
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import handles
@@ -23,6 +25,7 @@ from swarm.runtime.ref import Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import locks as locks_api
+from swarm.wire.messages.recovery import GetRecoveryStatus
 
 SNAPSHOT_TIMEOUT_S = 60.0
 """Seconds to wait for a store snapshot. Encoding a million objects takes a few seconds."""
@@ -62,6 +65,10 @@ class ClusterApi(OperatorApiActor):
     @handles(api.TakeBackup)
     def backup(self, request: api.TakeBackup, turn: StreamTurn[api.BackupPart]) -> None:
         self._stream_in_job(turn, send_backup, self._store, self._clock, turn.sink)
+
+    @handles(GetRecoveryStatus)
+    def get_recovery_status(self, request: GetRecoveryStatus, turn: Turn[RecoveryStatus]) -> None:
+        self._serve_read(turn, False, build_recovery_status)
 
     @handles(api.GetToken)
     def get_token(self, request: api.GetToken, turn: Turn[api.TokenView]) -> None:

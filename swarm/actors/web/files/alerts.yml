@@ -146,6 +146,34 @@ groups:
           summary: "The newest copy of volume {{ $labels.volume }} is {{ $value | humanizeDuration }} old"
           description: "A failover would lose all writes since then. The reason: swarm volume inspect {{ $labels.volume }}"
 
+      - alert: SwarmBackupFailed
+        expr: swarm_alert_firing{kind="backup-failed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The last attempt to back up {{ $labels.name }} failed"
+          description: "The reason: swarm alert status"
+
+      - alert: SwarmBackupOverdue
+        expr: swarm_alert_firing{kind="backup-overdue"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A scheduled backup of {{ $labels.name }} is missing"
+          description: "Writes since the last backup are not protected. The reason: swarm doctor"
+
+      - alert: SwarmBackupCheckFailed
+        expr: swarm_alert_firing{kind="backup-check-failed"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of {{ $labels.name }} could not be read back"
+          description: "A restore may fail. The reason: swarm alert status"
+
+      - alert: SwarmBackupMaintenanceFailed
+        expr: swarm_alert_firing{kind="backup-maintenance-failed"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Old backups of {{ $labels.name }} cannot be listed or deleted"
+          description: "The target keeps growing. The reason: swarm alert status"
+
       - alert: SwarmCertificateExpires
         expr: swarm_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

@@ -13,8 +13,10 @@ from typing import TypeAlias
 from swarm.commands.compose.source.text import MergeTag, SourceText, Value
 from swarm.model.ingress.syntax import ACCESS_KEYS, get_route_address, split_route
 
-_LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config"})
-"""The keys whose lists are replaced instead of appended to. `config` holds a network's addresses."""
+_LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config", "keep"})
+"""The keys whose lists are replaced instead of appended to. `config` holds a network's addresses, and `keep` a
+retention rule.
+"""
 MAPPING_OR_LIST_KEYS = frozenset({"environment", "labels", "sysctls", "options", "driver_opts"})
 """The keys whose mappings may also be written as lists of `NAME=VALUE` items. An item without `=` has no value, even if
 an earlier file sets a value for that name.

@@ -33,6 +33,9 @@ _YAML_LOADER_CLASS: type[yaml.SafeLoader] = getattr(yaml, "CSafeLoader", yaml.Sa
 _STANDARD_TAG_PREFIX = "tag:yaml.org,2002:"
 _YAML_NULL_WORDS = frozenset({"", "~", "null", "Null", "NULL"})
 _YAML_MERGE_KEY = "<<"
+_BACKUP_KEY = "x-backup"
+_BACKUP_COMMA_KEYS = ("keep", "schedule")
+"""The keys of `x-backup` whose values may contain commas."""
 
 
 def parse_documents(text: str, file: str) -> list[Value]:
@@ -46,6 +49,24 @@ def parse_documents(text: str, file: str) -> list[Value]:
         raise ComposeError([f"{file}{line}: invalid YAML: {error.problem or error.context}"]) from None
     except yaml.YAMLError as error:
         raise ComposeError([f"{file}: invalid YAML: {' '.join(str(error).split())}"]) from None
+
+
+def _rejoin_comma_values(settings: dict[SourceText, Value]) -> dict[SourceText, Value]:
+    """Return the settings of `x-backup`, after rejoining the values that YAML has split at commas.
+
+    In flow style, `{keep: 7d,4w,6m}` is `keep: 7d` followed by the keys `4w` and `6m` without values. These fragments
+    must be rejoined before mappings are merged, or they would remain after another mapping has overridden `keep`.
+    """
+    joined: dict[SourceText, Value] = {}
+    for key, value in settings.items():
+        previous_key = next(reversed(joined), SourceText(""))
+        previous = joined.get(previous_key)
+        is_fragment = value is None and key not in ("to", *_BACKUP_COMMA_KEYS) and previous_key in _BACKUP_COMMA_KEYS
+        if is_fragment and isinstance(previous, SourceText):
+            joined[previous_key] = previous.replace_text(f"{previous},{key}")
+        else:
+            joined[key] = value
+    return joined
 
 
 @frozen
@@ -95,6 +116,8 @@ class _TreeBuilder:
         values, characters, deepest = self._values, self._characters, self._deepest
         self._deepest = depth
         value = self._read_content(event, depth)
+        if isinstance(value, dict) and "to" in value:  # backup settings that several volumes share
+            value = _rejoin_comma_values(value)
         self._anchors[event.anchor] = _AnchoredValue(
             value, self._values - values, self._characters - characters, self._deepest - depth
         )
@@ -168,7 +191,7 @@ class _TreeBuilder:
             if key in explicit:
                 self._raise_compose_error(event, f"{key} is given twice")
             key.tag = tag
-            explicit[key] = value
+            explicit[key] = _rejoin_comma_values(value) if key == _BACKUP_KEY and isinstance(value, dict) else value
         return (
             {**{key: value for key, value in merged.items() if key not in explicit}, **explicit} if merged else explicit
         )

@@ -24,6 +24,7 @@ from tests.sim.storm.features.schedules import Schedules
 from tests.sim.storm.features.stacks import Stacks
 from tests.sim.storm.features.start_order import StartOrder
 from tests.sim.storm.features.users import Users
+from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.features.volumes import Copies, Volumes
 
 FEATURES: dict[str, type[Feature]] = {
@@ -43,6 +44,7 @@ FEATURES: dict[str, type[Feature]] = {
         Csi,
         Volumes,
         Copies,
+        VolumeBackups,
         OneOffTasks,
         Routes,
         Certificates,

@@ -1,0 +1,83 @@
+"""Backs up a group of volumes from this node, as one restic snapshot.
+
+The transfer process provides a directory that does not change during the upload (`transfer/volumes/snapshots.py`): hard
+links to a replica, or on the primary node a local copy.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from swarm.actors.backups.job_tools import JobTools, TransferFailed
+from swarm.model.ids import Instant
+from swarm.ports.backups.restic import OnBytes
+from swarm.runtime.scope import run_shielded
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind, SnapshotHeld
+from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
+
+PROGRESS_POLL_INTERVAL_S = 1.0
+PAUSE_TOO_LONG_MESSAGE = "{volumes} changes too fast for a pause of 10 s: use XFS or btrfs, or back up a dump"
+
+
+async def back_up_volumes(job: BackupJob, tools: JobTools) -> BackupJobResult:
+    """Upload the job's replica, or else a new local snapshot of its volumes."""
+    return await (_back_up_replica if job.replica else _back_up_local_snapshot)(job, tools)
+
+
+async def _back_up_local_snapshot(job: BackupJob, tools: JobTools) -> BackupJobResult:
+    tools.restic.check_installed()  # fail early, so that the containers are not paused needlessly
+    generations = dict(zip(job.volumes, job.generations, strict=False))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_poll_progress, job, tools, tools.start_step("taking a snapshot"))
+        snapshot = await tools.ask_transfer(transfer.UpdateBackupSnapshot(job.volumes, generations))
+        nursery.cancel_scope.cancel()
+    if not isinstance(snapshot, Failure):
+        return await _upload(job, tools, snapshot)
+    if snapshot.kind is FailureKind.PAUSE_TOO_LONG:
+        return BackupJobResult(PAUSE_TOO_LONG_MESSAGE.format(volumes=" with ".join(job.volumes)))
+    raise TransferFailed(snapshot)
+
+
+async def _poll_progress(job: BackupJob, tools: JobTools, on_bytes: OnBytes) -> None:
+    while True:
+        await trio.sleep(PROGRESS_POLL_INTERVAL_S)
+        progress = await tools.ask_transfer(transfer.GetSnapshotProgress(job.volumes))
+        if not isinstance(progress, Failure) and progress.total_bytes:
+            on_bytes(progress.done_bytes, progress.total_bytes)
+
+
+async def _back_up_replica(job: BackupJob, tools: JobTools) -> BackupJobResult:
+    generations = dict(zip(job.volumes, job.generations, strict=False))
+    repository, result = f"{job.access.connection.url}/{job.access.path}", BackupJobResult()
+    try:
+        tools.start_step("taking a snapshot")
+        links = await tools.call_transfer(transfer.LinkReplicas(job.volumes, job.replica, generations, repository))
+        result = await _upload(job, tools, links)
+    finally:
+        # A failure here does not affect the backup. The cleanup after the job tries again.
+        unlink = transfer.UnlinkReplicas(job.volumes, repository, result.snapshot)
+        await run_shielded(partial(tools.ask_transfer, unlink))
+    return result
+
+
+async def _upload(job: BackupJob, tools: JobTools, snapshot: SnapshotHeld) -> BackupJobResult:
+    taken_at = trio.current_time() - snapshot.age_s
+    summary = await tools.restic.back_up(
+        job.access,
+        {volume: Path(path) for volume, path in snapshot.directories.items()},
+        Instant(tools.clock.now() - snapshot.age_s),
+        {},
+        tools.start_step("uploading"),
+        verified_parent=snapshot.verified_parent,
+    )
+    return BackupJobResult(
+        snapshot=summary.snapshot,
+        age_s=trio.current_time() - taken_at,
+        size_bytes=summary.size_bytes,
+        added_bytes=summary.added_bytes,
+        paused_s=snapshot.paused_s,
+    )

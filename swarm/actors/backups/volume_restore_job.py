@@ -1,0 +1,34 @@
+"""Downloads a backup of volumes, and stages it beside the volumes that it will replace.
+
+The job never touches a volume's data. The swap is a promotion, which the leader requests after the confirmation.
+"""
+
+from __future__ import annotations
+
+from swarm.actors.backups.job_tools import JobTools
+from swarm.ports.volumes import staging
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
+
+
+async def restore_volumes(job: BackupJob, tools: JobTools) -> BackupJobResult:
+    """Stage the job's snapshot. If the job fails or is canceled, `NodeStagings` deletes what it has downloaded."""
+    if tools.directories is None:
+        raise SwarmError(ErrorCode.PRECONDITION, "the daemon cannot access the Docker Engine's volumes")
+    run, staging_id = tools.directories.run_storage_procedure, job.operation_id
+    sources = {name: source for source, name in zip(job.volumes, job.destinations, strict=True) if name}
+    with tools.directories.stagings.hold(staging_id):
+        # The daemon may have restarted after the download, but before its report.
+        if await run(lambda storage: staging.is_staged(storage, staging_id, sources)):
+            return BackupJobResult(size_bytes=job.size_bytes)
+        # A restore under a new name needs no confirmation, so it must not replace data. Only the node can check that,
+        # because the leader does not know the volumes that a user has created with Docker.
+        renamed = [name for name, source in sources.items() if name != source]
+        if renamed and (taken := await run(lambda storage: staging.find_untracked_volume(storage, renamed))):
+            text = f"the node already has a Docker volume named {taken}; choose another name"
+            raise SwarmError(ErrorCode.PRECONDITION, text)
+        directory = await run(lambda storage: staging.prepare_staging(storage, staging_id, [*sources], job.size_bytes))
+        await tools.restic.restore(job.access, job.snapshot, directory, tools.start_step("downloading"))
+        tools.start_step("flushing the data to disk")
+        await run(lambda storage: staging.commit_staging(storage, staging_id, sources))
+    return BackupJobResult(size_bytes=job.size_bytes)

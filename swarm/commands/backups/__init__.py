@@ -1,0 +1,1 @@
+"""Implements the commands for backup targets, volume backups and recovery."""

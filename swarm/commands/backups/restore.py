@@ -1,0 +1,207 @@
+"""Implements `swarm volume restore`.
+
+The command asks for confirmation after the download, so the service keeps running until the user answers, and stops
+only for the swap. If the command fails or is interrupted before the confirmation, it cancels the restore. Previews and
+prompts go to stderr.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+import typer
+from attrs import frozen
+
+from swarm.commands.backups.waiting import format_operation_progress
+from swarm.commands.common import output
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    Context,
+    ExitCode,
+    exit_with_error,
+    exit_with_usage_error,
+    report_usage_errors,
+)
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.commands.diagnostics.events import parse_instant
+from swarm.model.backups.operations import BackupOperation, OperationPhase
+from swarm.plan.volumes.swap import SwapPreview
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.backup_jobs import FollowBackupOperation
+from swarm.wire.messages.volume_restores import (
+    CancelRestore,
+    ConfirmRestore,
+    InspectRestore,
+    RestoreView,
+    RestoreVolume,
+)
+
+
+@frozen
+class RestoreOptions:
+    """The options of `swarm volume restore`."""
+
+    at: str | None = None
+    snapshot: str | None = None
+    new_name: str | None = None
+    node: str | None = None
+    is_confirmed: bool = False
+
+
+def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> None:
+    """Restore a volume and the other volumes in its backup."""
+    view = context.ask(_build_request(name, options, wait, now))
+    if not context.quiet:
+        output.note(_describe_download(view, now))
+    if view.operation.is_confirmed:
+        if not options.new_name:
+            _show_preview(view.preview, is_quiet=context.quiet)
+        wait = wait.start_timer()
+    else:
+        _download_and_confirm(context, name, view.operation.id, wait)
+
+    destination = options.new_name or name
+    hint = f"`swarm events` shows the result, and `swarm volume restore {destination} --cancel` cancels the download"
+    if wait.detach:
+        context.show(view, [destination], lambda: output.note(f"the restore is queued; {hint}"))
+        return
+    try:
+        _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE)
+    except KeyboardInterrupt:
+        exit_after_interrupt(f"the restore of {name} continues", hint)
+    view = context.ask(InspectRestore(view.operation.id))
+    context.show(view, view.operation.destinations, lambda: output.print_lines(_describe_result(view)))
+
+
+def cancel(context: Context, name: str, options: RestoreOptions) -> None:
+    """Cancel a volume's restore, if its swap has not begun."""
+    if options not in (RestoreOptions(), RestoreOptions(is_confirmed=True)):
+        exit_with_usage_error("--cancel cannot be used with --at, --backup, --as or --node")
+    operations = context.ask(CancelRestore(name))
+    lines = [f"canceled the restore of {', '.join(filter(None, it.destinations))}" for it in operations]
+    context.show(operations, [name], lambda: output.print_lines(lines))
+
+
+def _build_request(name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> RestoreVolume:
+    flags = {"--at": options.at, "--backup": options.snapshot, "--as": options.new_name, "--node": options.node}
+    # An unset shell variable must not turn a rehearsal into a restore in place, or select the newest backup.
+    if empty := [flag for flag, value in flags.items() if value == ""]:
+        exit_with_usage_error(f"{empty[0]} is empty")
+    if options.at and options.snapshot:
+        exit_with_usage_error("--at and --backup cannot be used together")
+    with report_usage_errors():
+        # `swarm volume backups` prints times with the suffix ` UTC`.
+        at = parse_instant("--at", options.at and options.at.replace(" UTC", "Z"), now)
+    if not (options.is_confirmed or options.new_name):
+        if wait.detach:
+            exit_with_usage_error(
+                "nothing was changed: --detach cannot prompt after the download; add --yes to confirm"
+            )
+        if not sys.stdin.isatty():
+            exit_with_usage_error("nothing was changed: there is no terminal to prompt on; add --yes to confirm")
+    return RestoreVolume(
+        name, at, options.snapshot or "", options.new_name or "", options.node or "", options.is_confirmed
+    )
+
+
+def _download_and_confirm(context: Context, name: str, operation_id: str, wait: WaitOptions) -> None:
+    """Return once the user has confirmed the downloaded restore. Otherwise cancel it, and exit."""
+    is_confirmed = False
+    try:
+        _follow_restore(context, name, operation_id, wait, OperationPhase.DOWNLOADED)
+        _show_preview(context.ask(InspectRestore(operation_id)).preview, is_quiet=False)
+        is_confirmed = typer.confirm(f"Restore {name} from this backup?", err=True)
+    except (KeyboardInterrupt, typer.Abort):
+        pass
+    finally:
+        if not is_confirmed:
+            _cancel_download(context, name, operation_id)
+    if not is_confirmed:
+        exit_with_error("nothing was changed")
+    context.ask(ConfirmRestore(name, operation_id))
+
+
+def _cancel_download(context: Context, name: str, operation_id: str) -> None:
+    try:
+        context.ask_or_raise(CancelRestore(name, operation_id), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        if error.code is not ErrorCode.NOT_FOUND:  # otherwise the restore has already failed
+            hint = f"run `swarm volume restore {name} --cancel`, or let the download expire after a day"
+            output.warn([f"cannot cancel the restore: {error.text}; {hint}"])
+        return
+    output.note("the restore is canceled, and the node deletes the download")
+
+
+def _follow_restore(context: Context, name: str, operation_id: str, wait: WaitOptions, goal: OperationPhase) -> None:
+    """Show the restore's progress until it has reached `goal`. Exit if it fails, is stuck or times out."""
+    display, text = ProgressDisplay(wait.quiet), "no status yet"
+    operation: BackupOperation | None = None
+    try:
+        try:
+            for status in iter_progress(context, FollowBackupOperation(operation_id), wait, display):
+                operation, text = status.operation, format_operation_progress(status)
+                display.show(f"restore of {name}: {text}")
+                if operation.phase is goal or operation.is_finished or operation.error:
+                    break
+        finally:
+            display.end()
+    except TimeoutError:
+        exit_with_error(
+            f"the restore of {name} has not finished after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED
+        )
+    if operation is None or not (operation.phase is goal or operation.is_finished or operation.error):
+        exit_with_error(f"the restore of {name} was canceled before it finished")
+    if operation.phase is OperationPhase.SWAPPING:
+        hint = f"the node keeps trying, and the services wait for it; see `swarm volume inspect {name}`"
+        exit_with_error(f"the restore of {name} is stuck: {operation.error}", hint=hint)
+    if operation.phase is OperationPhase.FAILED:
+        exit_with_error(f"the restore of {name} failed: {operation.error}")
+
+
+def _describe_download(view: RestoreView, now: float) -> str:
+    operation = view.operation
+    return (
+        f"Downloading {_format_volumes(view)} to {view.preview.node}: backup {operation.snapshot} in {view.target}, "
+        f"taken {output.format_time(view.backup_at)} ({output.format_age(now, view.backup_at)} ago), "
+        f"{output.format_size(operation.size_bytes)}."
+    )
+
+
+def _format_volumes(view: RestoreView) -> str:
+    pairs = zip(view.volumes, view.operation.destinations, strict=False)
+    return ", ".join(source if source == name else f"{source} as {name}" for source, name in pairs)
+
+
+def _show_preview(preview: SwapPreview, *, is_quiet: bool) -> None:
+    for line in () if is_quiet else describe_swap(preview):
+        output.note(line)
+    output.warn(
+        f"{node} is down but not fenced. If the node is only partitioned, its tasks still write to the old data. "
+        f"Switch it off and run `swarm node fence {node}`"
+        for node in sorted({volume.node for volume in preview.volumes if volume.is_node_unfenced})
+    )
+
+
+def describe_swap(preview: SwapPreview) -> Iterator[str]:
+    """Yield lines that describe the effects of a swap to the operator."""
+    for volume in preview.volumes:
+        if not volume.node:
+            yield f"Volume {volume.name} will be created on {preview.node}."
+        elif volume.node == preview.node:
+            yield f"Volume {volume.name} on {volume.node} will be replaced, and loses all later writes."
+        else:
+            state = ", which is unavailable," if volume.is_node_lost else ""
+            yield f"Volume {volume.name} on {volume.node}{state} will be replaced by a volume on {preview.node}."
+    if any(volume.node for volume in preview.volumes):
+        yield "Nothing is deleted: the replaced data is kept on its node as the volume NAME.lost-DATE."
+    if preview.unchanged:
+        yield f"These volumes are used by the same tasks, and keep their current data: {', '.join(preview.unchanged)}."
+    if preview.services:
+        yield f"These services restart: {', '.join(preview.services)}."
+
+
+def _describe_result(view: RestoreView) -> Iterator[str]:
+    yield f"restored {_format_volumes(view)} on {view.preview.node} from backup {view.operation.snapshot}"
+    if view.set_aside:
+        yield f"the replaced data is kept on {view.preview.node} as {', '.join(view.set_aside)}"

@@ -1,0 +1,272 @@
+"""Implements the `swarm backup-target` commands."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+
+from attrs import astuple, evolve, frozen
+
+from swarm.commands.backups.connection import (
+    PASSWORD_HINT,
+    ConnectionOptions,
+    read_connection,
+    read_environment,
+    read_password,
+    read_text_file,
+)
+from swarm.commands.backups.settings import format_schedule, parse_keep_flag, parse_schedule_flag
+from swarm.commands.backups.waiting import wait_for_operations
+from swarm.commands.common import listing, output
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    Context,
+    exit_with_error,
+    exit_with_usage_error,
+    report_usage_errors,
+)
+from swarm.commands.common.listing import Listing
+from swarm.commands.common.progress import WaitOptions
+from swarm.model.backups.connections import TargetKind, get_target_kind, normalize_url
+from swarm.model.backups.operations import BackupOperation, OperationKind
+from swarm.model.backups.policy import Retention
+from swarm.model.backups.repositories import BackupRepository, OperationFailure
+from swarm.plan.backups.retention import format_retention
+from swarm.ports.entropy import SystemEntropy
+from swarm.wire.messages.backups import (
+    TARGET_TEST_TIMEOUT_S,
+    AddBackupTarget,
+    BackupTargetView,
+    ListBackupTargets,
+    RemoveBackupTarget,
+    RepositoryView,
+    StartTargetOperations,
+    UpdateBackupTarget,
+)
+
+PASSWORD_RANDOM_BYTES = 20
+_REPLY_TIMEOUT_S = TARGET_TEST_TIMEOUT_S + DAEMON_REQUEST_TIMEOUT_S
+_OPERATION_NOUNS = {OperationKind.BACK_UP_CLUSTER: "backup", OperationKind.CHECK: "check", OperationKind.SYNC: "scan"}
+
+
+@frozen
+class TargetOptions:
+    """The schedule and retention options of `backup-target add` and `update`."""
+
+    cluster_schedule: str | None = None
+    cluster_keep: str | None = None
+    check_schedule: str | None = None
+
+    def parse(self) -> tuple[str | None, Retention | None, str | None]:
+        """Return the parsed values in the order of the fields. Exit with a usage error if one is invalid."""
+        return (
+            parse_schedule_flag("--cluster-schedule", self.cluster_schedule),
+            parse_keep_flag("--cluster-keep", self.cluster_keep),
+            parse_schedule_flag("--check-schedule", self.check_schedule),
+        )
+
+
+def add_target(
+    context: Context,
+    name: str,
+    url: str,
+    files: ConnectionOptions,
+    password_flag: str | None,
+    options: TargetOptions,
+    *,
+    is_read_only: bool,
+) -> None:
+    """Test and add a target. Unless a password is given, generate one and print it."""
+    _refuse_shared_input(*astuple(files), password_flag)
+    connection, password = read_connection(url, files), read_password(password_flag)
+    if password is None and is_read_only:
+        exit_with_usage_error(f"--read-only needs the password of the existing backups: {PASSWORD_HINT}")
+    request = AddBackupTarget(name, connection, password or "", *options.parse(), is_read_only)
+    _note(context, f"testing {connection.url} from the leader")
+    if password is None:
+        # The password is shown before the repository is created, so no interruption can leave a repository that nobody
+        # can open. The dry run comes first, so that a mistake in the request does not produce a useless password.
+        context.ask(evolve(request, plan_only=True), _REPLY_TIMEOUT_S)
+        request = evolve(request, password=_generate_password())
+        _show_password(context, request)
+    view = context.ask(request, _REPLY_TIMEOUT_S)
+    if password is not None:
+        context.show({"name": name, "url": view.url, "password": None}, [name], lambda: None)
+    _note(context, f"added backup target {name}{' as read-only' * is_read_only}")
+    if get_target_kind(connection.url) is TargetKind.DIRECTORY:
+        _note(
+            context, f"note: in a cluster with several nodes, {view.url} must be the same shared mount on all of them"
+        )
+
+
+def _generate_password() -> str:
+    return base64.b32encode(SystemEntropy().bytes(PASSWORD_RANDOM_BYTES)).decode().lower()
+
+
+def _show_password(context: Context, request: AddBackupTarget) -> None:
+    """Print the password as the command's only output on stdout. Exit if it cannot be written."""
+    _note(
+        context, "Store this password outside the cluster. It is shown only once, and no backup can be read without it."
+    )
+    document = {"name": request.name, "url": request.connection.url, "password": request.password}
+    text = output.format_json_line(document) if context.json else f"{request.password}\n"
+    try:
+        output.write(text)
+        is_written = output.flush_stdout()
+    except SystemExit:  # `write` treats a closed pipe as success
+        is_written = False
+    if not is_written:
+        exit_with_error("the password could not be written, so the target was not added")
+
+
+def update_target(
+    context: Context,
+    name: str,
+    url: str | None,
+    files: ConnectionOptions,
+    options: TargetOptions,
+    *,
+    is_read_only: bool | None,
+    force: bool,
+) -> None:
+    """Change a target's address, credentials or settings."""
+    _refuse_shared_input(*astuple(files))
+    changes_connection = url is not None or files != ConnectionOptions()
+    if not changes_connection and options == TargetOptions() and is_read_only is None:
+        exit_with_usage_error("nothing to change: see `swarm backup-target update --help`")
+    if force and url is None and is_read_only is not False:
+        exit_with_usage_error("--force applies only to --read-write and --url")
+    with report_usage_errors("--url"):
+        url = None if url is None else normalize_url(url)
+    request = UpdateBackupTarget(
+        name,
+        url,
+        read_environment(files.env_file),
+        read_text_file("--ssh-key", files.ssh_key),
+        read_text_file("--known-hosts", files.known_hosts),
+        read_text_file("--cacert", files.cacert),
+        *options.parse(),
+        is_read_only,
+        force,
+    )
+    if changes_connection or is_read_only is False:
+        _note(context, "testing the target from the leader")
+    context.show(context.ask(request, _REPLY_TIMEOUT_S), [name])
+
+
+def _refuse_shared_input(*sources: str | None) -> None:
+    if sources.count("-") > 1:
+        exit_with_usage_error("only one option can read from standard input")
+
+
+def _note(context: Context, text: str) -> None:
+    if not context.quiet:
+        output.note(text)
+
+
+def remove_target(context: Context, name: str) -> None:
+    """Remove a target from the cluster. The backups in its storage are not deleted."""
+    view = context.ask(RemoveBackupTarget(name))
+    _note(context, f"the backups stay in {view.url}; reading them, or adding the target again, needs its password")
+    context.show(view, [name])
+
+
+def run_operations(context: Context, name: str, kind: OperationKind, volumes: Sequence[str], wait: WaitOptions) -> None:
+    """Back up the cluster's state to a target, or check or scan its repositories, and wait for the result."""
+    operations = context.ask(StartTargetOperations(name, kind, tuple(volumes)))
+    noun, hint = _OPERATION_NOUNS[kind], f"run `swarm backup-target inspect {name}` to see the result"
+    if wait.detach:
+        context.show(operations, [it.id for it in operations], lambda: output.note(f"the {noun} is queued; {hint}"))
+        return
+    finished = wait_for_operations(context, operations, lambda it: f"{noun} of {it.repository}", wait, hint)
+    context.show(finished, [it.id for it in finished], lambda: _print_results(context, name, finished))
+
+
+def _print_results(context: Context, name: str, operations: Iterable[BackupOperation]) -> None:
+    (target,) = context.ask(ListBackupTargets((name,)))
+    counts = {it.repository.id: it.backup_count for it in target.repositories}
+    for operation in operations:
+        count = output.format_count(counts.get(operation.repository, 0), "backup")
+        if operation.kind is OperationKind.BACK_UP_CLUSTER:
+            line = f"backup {operation.snapshot} of the cluster is in {name}"
+        elif operation.kind is OperationKind.CHECK:
+            line = f"{operation.repository}: {count}, no errors found"
+        else:
+            line = f"{operation.repository}: {count}"
+        output.print_lines([line])
+
+
+def list_targets(context: Context, now: float) -> None:
+    """Print all targets."""
+
+    def build_row(view: BackupTargetView) -> tuple[str, ...]:
+        latest_at = max([it.latest.at for it in view.repositories if it.latest is not None], default=0.0)
+        failures = [failure for it in view.repositories for _, failure in _list_failures(it.repository)]
+        return (
+            view.name,
+            view.url,
+            "read-only" if view.is_read_only else "read-write",
+            str(len(view.volumes)) if view.url else "",
+            _format_ago(now, latest_at),
+            max(failures, key=lambda failure: failure.at).error if failures else "",
+        )
+
+    columns = "NAME", "URL", "MODE", "VOLUMES", "LAST BACKUP", "ERROR"
+    keys = {"name": lambda view: [view.name], "volume": lambda view: view.volumes}
+    views = context.ask(ListBackupTargets())
+    listing.show_list(context, views, Listing(columns, partial(map, build_row), lambda view: view.name, keys))
+
+
+def inspect_targets(context: Context, names: Sequence[str], now: float) -> None:
+    """Print the settings and repositories of targets."""
+    views = context.ask(ListBackupTargets(tuple(names)))
+    sections = (_build_fields(view, now) for view in views)
+    context.show(views, [view.name for view in views], lambda: output.print_sections(sections))
+
+
+def _build_fields(view: BackupTargetView, now: float) -> Iterator[tuple[str, str]]:
+    yield "Name", view.name
+    yield "URL", view.url
+    yield "Mode", "read-only" if view.is_read_only else "read-write"
+    if not view.url:
+        return  # only admins see the other fields
+    yield "Variables", ", ".join(view.variables)
+    if not view.is_read_only:
+        yield (
+            "Cluster backups",
+            f"{format_schedule(view.cluster_schedule)}, keeping {format_retention(view.cluster_keep)}",
+        )
+        yield "Checks", format_schedule(view.check_schedule)
+    yield "Volumes", ", ".join(view.volumes)
+    for entry in view.repositories:
+        yield "Repository", _describe_repository(entry, now)
+        for label, failure in _list_failures(entry.repository):
+            repeated = f" ({failure.count} times in a row)" if failure.count > 1 else ""
+            yield f"  Failed {label}", f"{_format_ago(now, failure.at)}{repeated}: {failure.error}"
+    yield "Created", output.format_time(view.created_at)
+
+
+def _describe_repository(view: RepositoryView, now: float) -> str:
+    repository = view.repository
+    volumes = f" ({', '.join(repository.volumes)})" if repository.volumes else ""
+    if view.latest is None:
+        return f"{repository.path}{volumes}: no backups"
+    checked = f"checked {_format_ago(now, repository.checked_at)}" if repository.checked_at else "not checked yet"
+    return (
+        f"{repository.path}{volumes}: {output.format_count(view.backup_count, 'backup')}, the latest "
+        f"{_format_ago(now, view.latest.at)} ({output.format_size(view.latest.size_bytes)}); {checked}"
+    )
+
+
+def _list_failures(repository: BackupRepository) -> list[tuple[str, OperationFailure]]:
+    failures = {
+        "backup": repository.backup_failure,
+        "check": repository.check_failure,
+        "cleanup": repository.maintenance_failure,
+    }
+    return [(label, failure) for label, failure in failures.items() if failure is not None]
+
+
+def _format_ago(now: float, at: float) -> str:
+    return f"{output.format_age(now, at)} ago" if at else ""

@@ -1,0 +1,32 @@
+"""Warns when the removal of services ends the backups of a volume, by splitting the group that it was backed up with."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from swarm.commands.common import output
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context
+from swarm.model.objects import Service
+from swarm.model.volumes.mounts import find_local_volumes
+from swarm.plan.backups.groups import describe_ended_backups
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.volumes import ListVolumes, VolumeView
+
+
+def fetch_covered_volumes(context: Context, services: Iterable[Service]) -> set[str]:
+    """Return the volumes that are backed up only under another volume's policy, if any of the services has a volume."""
+    views = _fetch_volumes(context) if any(find_local_volumes(service.spec) for service in services) else ()
+    return {view.volume.name for view in views if view.backups and view.volume.backup is None}
+
+
+def report_ended_backups(context: Context, covered: Collection[str]) -> None:
+    """Print a warning for each volume that `fetch_covered_volumes` returned before a removal, and that has no backups now."""
+    views = _fetch_volumes(context) if covered else ()
+    output.warn(describe_ended_backups(it.volume.name) for it in views if it.volume.name in covered and not it.backups)
+
+
+def _fetch_volumes(context: Context) -> Sequence[VolumeView]:
+    try:
+        return context.ask_or_raise(ListVolumes(), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError:
+        return ()  # a warning must not fail the removal, as it would with a leader that is too old to list volumes

@@ -1,0 +1,262 @@
+"""Implements `swarm recover`, which rebuilds a cluster with its images and volumes from a backup target.
+
+The command only creates the first manager and starts it. The leader restores the images and volumes, so an interrupted
+command loses nothing. Nothing is written to the state directory until the backup has been read.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+from attrs import frozen
+
+from swarm.commands.backups.connection import PASSWORD_VARIABLE, ConnectionOptions, read_connection, require_password
+from swarm.commands.backups.waiting import follow_operation
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, report_usage_errors
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
+from swarm.commands.diagnostics.events import parse_instant
+from swarm.commands.local import backup, daemon
+from swarm.commands.local.options import StartOptions, build_node_config, validate_options
+from swarm.model.backups.connections import normalize_url
+from swarm.model.backups.operations import OperationPhase
+from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
+from swarm.model.ids import NEVER, Instant
+from swarm.plan.backups.lost_cluster import RecoveryOptions
+from swarm.plan.backups.schedule import is_misdated
+from swarm.ports.backups.restic import ResticError, ResticErrorKind
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.ports.storage import disk
+from swarm.ports.storage.foreign_files import check_no_foreign_files
+from swarm.ports.storage.paths import NODE_FILE, RECOVERY_FILE, format_state_dir_flag
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.node import GetNodeStatus
+from swarm.wire.messages.recovery import GetRecoveryStatus
+
+if TYPE_CHECKING:
+    from swarm.actors.backups.cluster_backup import StoredClusterBackup
+
+POLL_INTERVAL_S = 0.25
+STALL_TIMEOUT_S = 30.0
+"""Seconds for which the command keeps waiting while all remaining images and volumes are blocked. A new node needs a
+few seconds to send its first reports.
+"""
+REQUEST_TIMEOUT_S = 30.0
+RESUME_HINT = "run the same command again to follow it"
+_STATE_TEXTS = {
+    RecoveryState.SEARCHING: "looking for its backup",
+    RecoveryState.WAITING_FOR_NODE: "waiting for a node",
+    RecoveryState.RESTORING: "restoring",
+    RecoveryState.NO_BACKUP: "no backup",
+    RecoveryState.RESTORED: "restored",
+    RecoveryState.REPLACED: "available",
+}
+_UNFINISHED_STATES = (RecoveryState.SEARCHING, RecoveryState.WAITING_FOR_NODE, RecoveryState.RESTORING)
+
+
+@frozen
+class RecoverFlags:
+    """The arguments of `swarm recover`, apart from the new node's options."""
+
+    url: str
+    connection: ConnectionOptions
+    password: str | None = None
+    at: str | None = None
+    is_read_only: bool = False
+    keeps_webhooks: bool = True
+    is_cluster_only: bool = False
+    detach: bool = False
+
+    def describe(self) -> str:
+        """Return the arguments that determine the outcome. A recovery is resumed only with the same arguments."""
+        flags = {
+            f"--at {self.at}": self.at is not None,
+            "--read-only": self.is_read_only,
+            "--no-webhooks": not self.keeps_webhooks,
+            "--cluster-only": self.is_cluster_only,
+        }
+        return " ".join([normalize_url(self.url), *(flag for flag, is_set in flags.items() if is_set)])
+
+
+def recover(context: Context, options: StartOptions, flags: RecoverFlags, now: float) -> None:
+    """Recover a cluster on this machine, or resume the recovery that was begun in the state directory."""
+    validate_options(options)
+    with report_usage_errors():
+        until, description = parse_instant("--at", flags.at, now) or NEVER, flags.describe()
+    directory = options.directory
+    if _is_resumable(directory, description):
+        output.note(f"resuming the recovery from {description}")
+    else:
+        _create_manager(options, flags, until, Instant(now))
+    if not _is_daemon_running(context):
+        os.environ.pop(PASSWORD_VARIABLE, None)
+        daemon.start_detached_node(options)
+    if flags.is_cluster_only:  # the workers bring their images and volumes, so there is nothing to wait for
+        (directory / RECOVERY_FILE).unlink(missing_ok=True)
+        return
+    if flags.detach:
+        output.note(f"the images and volumes are being restored; {RESUME_HINT}, without --detach")
+        return
+    try:
+        status = _wait_for_recovery(context)
+    except KeyboardInterrupt:
+        exit_after_interrupt("the recovery continues", RESUME_HINT)
+    _print_items(context, status.items)
+    _print_next_steps(status.items, flags)
+    if unfinished := _list_unfinished(status):
+        text = f"the recovery has not finished: {_describe_item(unfinished[0])}"
+        exit_with_error(text, ExitCode.NOT_CONVERGED, f"the cluster keeps trying; {RESUME_HINT}")
+    (directory / RECOVERY_FILE).unlink(missing_ok=True)
+
+
+def _is_resumable(directory: Path, description: str) -> bool:
+    """Return True if the directory holds a recovery with these arguments, or False if it holds no node. Otherwise exit
+    with an error.
+    """
+    with exit_on_error():
+        check_no_foreign_files(directory)
+    if not disk.is_file(str(directory / NODE_FILE)):
+        return False
+    hint = f"discard that node with `swarm leave --force{format_state_dir_flag(directory)}`, or use another --state-dir"
+    try:
+        begun = disk.read_bytes(str(directory / RECOVERY_FILE)).decode(errors="replace")
+    except OSError:
+        exit_with_error(f"{directory} already belongs to a node of a cluster", hint=hint)
+    if begun != description:
+        exit_with_error(f"{directory} holds another recovery: {begun}", hint=f"repeat those arguments; or {hint}")
+    return True
+
+
+def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, now: Instant) -> None:
+    import trio
+
+    from swarm.actors.manager.restore import restore_state
+    from swarm.actors.node.system_ports import SystemPorts
+
+    config, connection = build_node_config(options, None), read_connection(flags.url, flags.connection)
+    access = RepositoryAccess(connection, CLUSTER_REPOSITORY, require_password(flags.password))
+    output.note(f"reading the cluster's backup from {connection.url}")
+    stored = _read_backup(access, until)
+    header = stored.header
+    # Either clock may be the wrong one, so neither this backup nor an earlier one is a safe default.
+    if until == NEVER and is_misdated(Instant(header.created_at), now):
+        exit_with_error(
+            f"the newest backup of the cluster is dated in the future: {output.format_time(header.created_at)}",
+            hint="set this machine's clock; if it is correct, add `--at 0s` to ignore the backups with a future date",
+        )
+    recovery = RecoveryOptions(stored.target, connection, until, flags.is_read_only, flags.is_cluster_only)
+    marker = flags.describe()
+    with exit_on_error():
+        restored = trio.run(
+            restore_state, config, SystemPorts(), stored.body, header.index, flags.keeps_webhooks, recovery, marker
+        )
+    output.note(f"the backup is from {output.format_time(header.created_at)}")
+    output.note(f"cluster {header.cluster_id}: {output.format_count(restored.services, 'service')}")
+    output.note(f"these nodes are treated as lost, and are refused if they return: {', '.join(restored.forgotten)}")
+    backup.warn_about_restored_access(header, restored, is_recovery=True)
+    if flags.is_cluster_only:
+        output.note(backup.WORKERS_HINT)
+
+
+def _read_backup(access: RepositoryAccess, until: Instant) -> StoredClusterBackup:
+    import trio
+
+    from swarm.actors.backups.cluster_backup import read_cluster_backup
+    from swarm.ports.backups.system_restic import SystemRestic
+
+    try:
+        with tempfile.TemporaryDirectory(prefix="swarm-recover-") as cache:
+            stored = trio.run(read_cluster_backup, SystemRestic(Path(cache)), access, until)
+    except ResticError as error:
+        _exit_with_restic_error(error, access.connection.url)
+    if stored is None:
+        before = f" from before {output.format_time(until)}" if until else ""
+        exit_with_error(f"{access.connection.url} has no complete backup of a cluster{before}")
+    return stored
+
+
+def _exit_with_restic_error(error: ResticError, url: str) -> NoReturn:
+    if error.kind is ResticErrorKind.NOT_INSTALLED:
+        exit_with_error("restic is not installed on this machine", hint="install it, as with `apt-get install restic`")
+    if error.kind is ResticErrorKind.WRONG_PASSWORD:
+        hint = "use the password that `swarm backup-target add` printed or was given"
+        exit_with_error(f"the password does not open the backups in {url}", hint=hint)
+    if error.kind is ResticErrorKind.NO_REPOSITORY:
+        hint = f"use the URL that `swarm backup-target add` was given, without /{CLUSTER_REPOSITORY}"
+        exit_with_error(f"{url} has no backup of a cluster", hint=hint)
+    exit_with_error(f"cannot read {url}: {error}", hint="check the URL, the credentials and the network")
+
+
+def _is_daemon_running(context: Context) -> bool:
+    try:
+        context.ask_or_raise(GetNodeStatus(), REQUEST_TIMEOUT_S)
+    except SwarmError:
+        return False
+    return True
+
+
+def _wait_for_recovery(context: Context) -> RecoveryStatus:
+    """Show the progress until everything with a backup is restored or the recovery stalls. Return the last status."""
+    display, left, progressed_at_s = ProgressDisplay(context.quiet), -1, 0.0
+    while True:
+        status = context.ask(GetRecoveryStatus(), REQUEST_TIMEOUT_S)
+        unfinished = _list_unfinished(status)
+        if unfinished and status.operation_id:
+            display.end()
+            display.reset()
+            # The result is ignored: the cluster retries a failed restore, and the next status includes the error.
+            phases = (OperationPhase.DOWNLOADED, OperationPhase.SWAPPING)
+            label = f"restore of {status.operation_subject}"
+            follow_operation(context, status.operation_id, label, WaitOptions(quiet=context.quiet), RESUME_HINT, phases)
+            continue
+        if len(unfinished) != left or not all(item.reason for item in unfinished):
+            left, progressed_at_s = len(unfinished), monotonic_seconds()
+        if not unfinished or monotonic_seconds() > progressed_at_s + STALL_TIMEOUT_S:
+            display.end()
+            return status
+        display.show(_describe_item(min(unfinished, key=lambda item: bool(item.reason))))
+        sleep_blocking(POLL_INTERVAL_S)
+
+
+def _list_unfinished(status: RecoveryStatus) -> list[RecoveryItem]:
+    return [item for item in status.items if item.state in _UNFINISHED_STATES]
+
+
+def _describe_item(item: RecoveryItem) -> str:
+    return ": ".join(filter(None, (f"{item.kind} {item.name}", _STATE_TEXTS[item.state], item.reason)))
+
+
+def _print_items(context: Context, items: Sequence[RecoveryItem]) -> None:
+    rows = [
+        (item.kind, item.name, _STATE_TEXTS[item.state], output.format_time(item.backup_at), item.node)
+        for item in items
+    ]
+    if context.format == "json":
+        output.print_json(items)
+    elif context.quiet:
+        output.print_lines([item.name for item in items if item.state is RecoveryState.RESTORED])
+    elif rows:
+        output.print_table(("KIND", "NAME", "STATE", "BACKUP", "NODE"), rows, no_truncate=True)
+
+
+def _print_next_steps(items: Sequence[RecoveryItem], flags: RecoverFlags) -> None:
+    lacking = {item.kind for item in items if item.state is RecoveryState.NO_BACKUP}
+    if "volume" in lacking:
+        output.note(
+            "warning: no task starts on a volume without a backup. Fill it with `swarm volume import NAME`, join a "
+            "machine that has its disk, or start it empty with `swarm volume promote NAME NODE --empty`"
+        )
+    if "image" in lacking:
+        output.note("warning: an image without a backup must be built and deployed again")
+    if flags.is_read_only:
+        output.note(
+            "all targets are read-only; to make backups again, run `swarm backup-target update NAME --read-write`"
+        )
+    output.note(
+        "`swarm svc ls` shows the services; `swarm token worker` and `swarm token manager` show how to add machines"
+    )

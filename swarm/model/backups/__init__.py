@@ -1,0 +1,1 @@
+"""The stored objects and rules of backups: targets, policies, repositories and operations."""

@@ -1,0 +1,97 @@
+"""Defines the stored record of an operation on a repository. A new leader continues from these records.
+
+Invariant: a repository has at most one RUNNING operation.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from attrs import frozen
+
+from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
+from swarm.model.union_tags import union_tag
+
+
+class OperationKind(StrEnum):
+    """The kinds of operations. Those on volumes and images run on a node with an engine; the others run on the leader."""
+
+    BACK_UP_VOLUMES = "back-up-volumes"
+    RESTORE_VOLUMES = "restore-volumes"
+    BACK_UP_IMAGE = "back-up-image"
+    RESTORE_IMAGE = "restore-image"
+    BACK_UP_CLUSTER = "back-up-cluster"
+    SYNC = "sync"
+    """Compare the catalog with the repository's snapshots. Unknown snapshots are added only if they are complete."""
+    FORGET = "forget"
+    """Remove the snapshots that the retention rule no longer keeps."""
+    PRUNE = "prune"
+    """Delete the data that no snapshot refers to."""
+    CHECK = "check"
+    """Verify the repository's structure, and read back a sample of its data."""
+
+
+class OperationPhase(StrEnum):
+    """The progress of an operation. Only a restore of volumes passes through DOWNLOADED and SWAPPING."""
+
+    QUEUED = "queued"
+    RUNNING = "running"
+    DOWNLOADED = "downloaded"
+    """The data is complete beside the volumes, and the operation waits for the operator's confirmation."""
+    SWAPPING = "swapping"
+    """The new generation is committed. The tasks stop, and the node replaces the directories."""
+    DONE = "done"
+    FAILED = "failed"
+
+
+@union_tag("BackupOperation")
+@frozen(weakref_slot=False)
+class BackupOperation:
+    """One operation on a repository. A finished operation is kept for a while, so that a command can read its result."""
+
+    id: str
+    kind: OperationKind
+    repository: str
+    """The ID of the `BackupRepository`."""
+    phase: OperationPhase = OperationPhase.QUEUED
+    node_id: NodeId = NO_NODE
+    """The node that runs restic. Empty if the leader does, or if the node has not been chosen yet."""
+    snapshot: str = ""
+    """The `Backup.snapshot` that a restore reads, or that a finished backup has created."""
+    replica: str = ""
+    """For a backup of volumes, the ID of the replica snapshot that the node uploads. If it is empty, the node is the
+    primary node and takes a snapshot itself.
+    """
+    destinations: tuple[str, ...] = ()
+    """For a restore of volumes, the volume that receives each of `BackupRepository.volumes`. An empty name skips one."""
+    image: str = ""
+    """For an operation on an image, its reference as `NAME@DIGEST`."""
+    is_confirmed: bool = False
+    """Whether a restore may replace the volumes' data."""
+    requested_by: str = ""
+    """The user or node that requested the operation. Empty if the cluster started it."""
+    created_at: Instant = NEVER
+    started_at: Instant = NEVER
+    finished_at: Instant = NEVER
+    error: str = ""
+    version: Version = Version(0)
+    outdated_replica: str = ""
+    """For a queued backup that has started a replication round, the ID of the replica that `node_id` had before. The
+    backup starts as soon as that node has another replica.
+    """
+    expired_snapshots: tuple[str, ...] = ()
+    """The snapshots that a FORGET removes. They are chosen when it starts."""
+    size_bytes: int = 0
+    """For a restore of volumes, the size of the backup. The node needs this much free disk space."""
+    affected_volumes: tuple[str, ...] = ()
+    """For a restore of volumes, the destinations and the volumes used together with them at the time of the request."""
+    replaced_nodes: tuple[NodeId, ...] = ()
+    """For a restore of volumes, the destinations' primary nodes that were up at the time of the request."""
+    generations: tuple[str, ...] = ()
+    """For a restore of volumes that has reached SWAPPING, the token of each destination's new generation."""
+    downloaded_at: Instant = NEVER
+    """The time since which a restore has been waiting for its confirmation."""
+
+    @property
+    def is_finished(self) -> bool:
+        return self.phase in (OperationPhase.DONE, OperationPhase.FAILED)

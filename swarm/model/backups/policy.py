@@ -1,0 +1,54 @@
+"""Defines when backups are made, and how long they are kept."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.ids import NEVER, Instant
+
+
+@frozen(weakref_slot=False)
+class Retention:
+    """The rule that selects the backups to keep. A backup is kept if any field selects it.
+
+    As in restic, `daily=7` keeps the newest backup of each of the last seven days that have a backup. Periods without a
+    backup do not count, so backups do not expire while new ones fail.
+    """
+
+    last: int = 0
+    hourly: int = 0
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+    yearly: int = 0
+
+    @property
+    def keeps_all(self) -> bool:
+        """Whether nothing is ever deleted, as with `--keep all`."""
+        return self == KEEP_ALL
+
+
+KEEP_ALL = Retention()
+DEFAULT_RETENTION = Retention(last=5, daily=7, weekly=4, monthly=6)
+"""The default rule. Without `last`, a backup made just before an upgrade would be replaced by the next backup of that
+day.
+"""
+DEFAULT_SCHEDULE = "H 3 * * *"
+
+
+@frozen(weakref_slot=False)
+class BackupPolicy:
+    """The backup settings of a volume."""
+
+    target: str
+    """The name of the `BackupTarget`."""
+    schedule: str = DEFAULT_SCHEDULE
+    """A cron expression, as for scheduled jobs. If it is empty, backups are made only on request."""
+    keep: Retention = DEFAULT_RETENTION
+    since: Instant = NEVER
+    """The time at which the target or the schedule was last changed. No backup was due before this time."""
+    keeps_before: Instant = NEVER
+    """The time at which the volume got this target, or at which an older state of the cluster was restored. Earlier
+    backups do not expire, because they may have been made under a rule that kept more. `--keep` without `--backup`
+    resets this field.
+    """

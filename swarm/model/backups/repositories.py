@@ -1,0 +1,84 @@
+"""Defines the cluster's catalog of backups, and the state of each repository."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.backups.operations import OperationKind
+from swarm.model.backups.targets import build_repository_id
+from swarm.model.ids import NEVER, Instant, Version
+from swarm.model.union_tags import union_tag
+
+
+@frozen(weakref_slot=False)
+class OperationFailure:
+    """The latest of consecutive failures of one kind of operation."""
+
+    error: str
+    at: Instant
+    count: int = 1
+    kind: OperationKind | None = None
+    """The kind of the operation that failed last."""
+
+
+@union_tag("BackupRepository")
+@frozen(weakref_slot=False)
+class BackupRepository:
+    """A restic repository in a target. The object is created with the repository's first operation."""
+
+    target: str
+    path: str
+    volumes: tuple[str, ...] = ()
+    """The sorted names of the volumes in each of its backups. Empty for the `cluster` and `images` repositories."""
+    created_at: Instant = NEVER
+    backup_failure: OperationFailure | None = None
+    """The failure of the latest backup, or None if it succeeded."""
+    checked_at: Instant = NEVER
+    """The time at which a check last read data back successfully."""
+    check_failure: OperationFailure | None = None
+    """The failure of the latest check, or None if it succeeded."""
+    maintenance_failure: OperationFailure | None = None
+    """The failure of the latest attempt to synchronize the catalog, forget backups or prune, or None."""
+    pruned_at: Instant = NEVER
+    needs_sync: bool = False
+    """Whether the catalog may differ from the repository, as after an interrupted backup or a restore of the cluster."""
+    version: Version = Version(0)
+    unlock_at: Instant = NEVER
+    """The time at which the lock of an interrupted operation expires, so that a sync can remove it. NEVER if there is
+    no such lock.
+    """
+    needs_cluster_backup: bool = False
+    """Whether a backup was added to the repository, or its first one was queued, since the cluster's state was last
+    backed up.
+    """
+
+    @property
+    def id(self) -> str:
+        return build_repository_id(self.target, self.path)
+
+
+@union_tag("Backup")
+@frozen(weakref_slot=False)
+class Backup:
+    """A restic snapshot that is known to be complete. Only such snapshots can be restored."""
+
+    repository: str
+    """The ID of the `BackupRepository`."""
+    snapshot: str
+    """restic's ID of the snapshot. restic 0.14 reports only its first eight digits, so only those are stored."""
+    at: Instant
+    """The time at which the data was captured, which precedes the upload."""
+    size_bytes: int = 0
+    added_bytes: int = 0
+    """The amount of data that was new to the repository, before compression. 0 if unknown."""
+    paused_s: float = 0.0
+    """The number of seconds for which containers were paused to capture the data."""
+    images: tuple[str, ...] = ()
+    """Image digests. In the `images` repository, this is the image in the backup. In the `cluster` repository, these
+    are the images that the backed-up services need.
+    """
+    version: Version = Version(0)
+
+    @property
+    def id(self) -> str:
+        return f"{self.repository}@{self.snapshot}"

@@ -1,0 +1,137 @@
+"""Parses retention rules, and selects the backups that they keep. Pure.
+
+The algorithm is that of `restic forget`, with periods in UTC. The cluster selects the backups itself, because only the
+catalog knows which snapshots are complete: an incomplete snapshot must not displace a good one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from datetime import UTC, datetime
+
+from attrs import evolve
+
+from swarm.model.backups.policy import KEEP_ALL, BackupPolicy, Retention
+from swarm.model.backups.repositories import Backup
+from swarm.model.changes import Transaction, Update
+from swarm.model.ids import NEVER, Instant
+from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quote_input
+from swarm.plan.backups.operations import RESTORE_KINDS
+from swarm.plan.backups.schedule import is_misdated
+
+RETENTION_COUNT_MAX = 1000
+"""The largest number in a retention rule. Every kept backup is an object in the store."""
+_FIELD_BY_UNIT = {"": "last", "h": "hourly", "d": "daily", "w": "weekly", "m": "monthly", "y": "yearly"}
+_PERIOD_BY_FIELD: dict[str, Callable[[datetime], object]] = {
+    "hourly": lambda time: (time.date(), time.hour),
+    "daily": lambda time: time.date(),
+    "weekly": lambda time: time.isocalendar()[:2],
+    "monthly": lambda time: (time.year, time.month),
+    "yearly": lambda time: time.year,
+}
+_ITEM_PATTERN = re.compile(r"([0-9]{1,9})([hdwmy]?)")
+
+
+def parse_retention(text: str) -> Retention:
+    """Parse a rule such as `7d,4w,6m`, or `all`. Raise `ValueError` with a hint about the syntax.
+
+    The units are `h`, `d`, `w`, `m` and `y`. A number without a unit keeps that many of the latest backups.
+    """
+    if text.strip().lower() == "all":
+        return KEEP_ALL
+    counts: dict[str, int] = {}
+    for item in text.lower().split(","):
+        match = _ITEM_PATTERN.fullmatch(item.strip())
+        if match is None:
+            raise ValueError(
+                f"{quote_input(text)} is not a retention rule: write `all`, or counts such as 7d,4w,6m "
+                "(h: hourly, d: daily, w: weekly, m: monthly, y: yearly; no unit: the latest backups)"
+            )
+        name, count = _FIELD_BY_UNIT[match[2]], int(match[1])
+        if name in counts:
+            raise ValueError(f"{quote_input(text)} has two counts with the same unit: remove one")
+        # A rule of zeros would be equal to `KEEP_ALL`, which is the opposite of what it says.
+        if not 1 <= count <= RETENTION_COUNT_MAX:
+            raise ValueError(f"the counts in {quote_input(text)} must be between 1 and {RETENTION_COUNT_MAX}")
+        counts[name] = count
+    return Retention(**counts)
+
+
+def format_retention(retention: Retention) -> str:
+    """Return a rule in the form that `parse_retention` reads."""
+    counts = [(getattr(retention, name), unit) for unit, name in _FIELD_BY_UNIT.items()]
+    return ",".join([f"{count}{unit}" for count, unit in counts if count]) or "all"
+
+
+def select_kept_backups(backups: Sequence[Backup], rules: Iterable[Retention]) -> set[str]:
+    """Return the snapshot IDs of the backups that any of the rules keeps. `backups` is sorted newest first.
+
+    The newest backup is always kept.
+    """
+    kept = {backup.snapshot for backup in backups[:1]}
+    times = [datetime.fromtimestamp(backup.at, UTC) for backup in backups]
+    for rule in rules:
+        kept.update(backup.snapshot for backup in (backups if rule.keeps_all else backups[: rule.last]))
+        for name, get_period in _PERIOD_BY_FIELD.items():
+            remaining, previous = getattr(rule, name), None
+            for backup, time in zip(backups, times, strict=True):
+                if remaining <= 0:
+                    break
+                if (period := get_period(time)) != previous:
+                    kept.add(backup.snapshot)
+                    remaining, previous = remaining - 1, period
+    return kept
+
+
+def list_expired_backups(
+    view: StoreView, repository: str, rules: Sequence[Retention], now: Instant, keeps_before: Instant = NEVER
+) -> list[Backup]:
+    """Return the backups of a repository that no rule keeps and no unfinished restore reads, newest first.
+
+    Without a rule, no backup expires. Backups that are older than `keeps_before` never expire. A backup that is dated
+    in the future is kept, and displaces no other.
+    """
+    if not rules or any(rule.keeps_all for rule in rules):
+        return []
+    backups = [backup for backup in view.backups.list_backups(repository) if not is_misdated(backup.at, now)]
+    kept = select_kept_backups(backups, rules) | list_snapshots_being_restored(view, repository)
+    return [backup for backup in backups if backup.snapshot not in kept and backup.at >= keeps_before]
+
+
+def protect_shared_backups(view: StoreView, leaving: Collection[str], now: Instant) -> Transaction:
+    """Return the changes that keep the existing backups of volumes that are about to lose their policy or its target.
+
+    A group's backups are kept while any member's rule keeps them. Without these changes, the remaining rules would
+    expire the backups that only a leaving volume's rule or cutoff had kept. The members are taken from the repositories,
+    because a group that has no service now may form again.
+    """
+    cutoffs: dict[str, Instant] = {}
+    for name in leaving:
+        if (old := _get_policy(view, name)) is None:
+            continue
+        repositories = [it for it in view.backups.list_volume_repositories(name) if it.target == old.target]
+        for member in {member for it in repositories for member in it.volumes}.difference(leaving):
+            if (policy := _get_policy(view, member)) is not None and policy.target == old.target:
+                cutoff = old.keeps_before if policy.keep == old.keep else max(now, old.keeps_before)
+                cutoffs[member] = max(cutoff, cutoffs.get(member, NEVER))
+    return tuple(
+        Update(evolve(volume, backup=evolve(volume.backup, keeps_before=cutoffs[volume.name])))
+        for volume in filter(None, map(view.volumes.get_by_name, sorted(cutoffs)))
+        if volume.backup is not None and volume.backup.keeps_before < cutoffs[volume.name]
+    )
+
+
+def _get_policy(view: StoreView, name: str) -> BackupPolicy | None:
+    volume = view.volumes.get_by_name(name)
+    return None if volume is None else volume.backup
+
+
+def list_snapshots_being_restored(view: StoreView, repository: str) -> set[str]:
+    """Return the IDs of the snapshots that the repository's unfinished restores read."""
+    return {
+        operation.snapshot
+        for operation in view.backups.list_operations(repository)
+        if operation.kind in RESTORE_KINDS and not operation.is_finished
+    }

@@ -1,0 +1,255 @@
+"""Computes the changes for requests about backup targets. Pure.
+
+The leader tests a target before it stores it: it validates the request, lists the snapshots of the `cluster` repository,
+and passes them to `refuse_foreign_location`. It then builds the transaction from the latest view.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol, TypeVar
+
+from attrs import evolve
+
+from swarm.model.backups.connections import (
+    check_connection,
+    check_password,
+    get_target_kind,
+    is_overlapping,
+    is_target_name,
+    normalize_url,
+)
+from swarm.model.backups.operations import BackupOperation, OperationKind
+from swarm.model.backups.policy import Retention
+from swarm.model.backups.targets import (
+    CLUSTER_REPOSITORY,
+    BackupTarget,
+    TargetConnection,
+    build_volume_repository_path,
+)
+from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import NEVER, IdGenerator, Instant
+from swarm.model.rules.containers import find_volume_name_problem
+from swarm.model.specs import Labels
+from swarm.model.store.view import StoreView
+from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
+from swarm.plan.requests.backup_policies import (
+    check_retention,
+    check_schedule,
+    find_target,
+    request_operations,
+    require_writable,
+)
+from swarm.plan.requests.backup_views import (
+    BackupTargetView,
+    build_target_view,
+    list_target_repositories,
+    list_target_volumes,
+)
+
+T = TypeVar("T")
+
+TARGETS_MAX = 16
+"""The maximum number of targets. The leader backs up the cluster's state to each of them."""
+CLUSTER_TAG = "cluster"
+"""The snapshot tag that holds the cluster's ID, in the `cluster` repository."""
+
+
+class TargetSettingsParameters(Protocol):
+    """The settings that `add` and `update` share. A field that is None keeps its value, or gets its default."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def cluster_schedule(self) -> str | None: ...
+    @property
+    def cluster_keep(self) -> Retention | None: ...
+    @property
+    def check_schedule(self) -> str | None: ...
+    @property
+    def is_read_only(self) -> bool | None: ...
+
+
+class AddTargetParameters(TargetSettingsParameters, Protocol):
+    """A request to add a backup target."""
+
+    @property
+    def connection(self) -> TargetConnection: ...
+    @property
+    def password(self) -> str: ...
+    @property
+    def plan_only(self) -> bool: ...
+
+
+class UpdateTargetParameters(TargetSettingsParameters, Protocol):
+    """A request to change a backup target."""
+
+    @property
+    def url(self) -> str | None: ...
+    @property
+    def environment(self) -> Labels | None: ...
+    @property
+    def ssh_key(self) -> str | None: ...
+    @property
+    def known_hosts(self) -> str | None: ...
+    @property
+    def ca_certificate(self) -> str | None: ...
+    @property
+    def force(self) -> bool: ...
+
+
+def add_target(view: StoreView, request: AddTargetParameters, now: Instant) -> tuple[BackupTarget, Transaction]:
+    """Return the new target and the transaction that stores it. Only a dry run may omit the password."""
+    if not is_target_name(request.name):
+        text = "a target's name must have 1 to 63 letters, digits, '_', '.' and '-', and begin with a letter or digit"
+        raise SwarmError(ErrorCode.INVALID, text)
+    if view.backups.get_target(request.name) is not None:
+        hint = f"change it with `swarm backup-target update {request.name}`"
+        raise SwarmError(ErrorCode.EXISTS, f"backup target {request.name} already exists", {"hint": hint})
+    # The new target may be another location, so it must not inherit the catalog of a removed one.
+    if list_target_repositories(view, request.name):
+        text = f"the earlier backup target {request.name} is still being removed"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "try again in a few seconds"})
+    if len(view.backups.list_targets()) >= TARGETS_MAX:
+        raise SwarmError(ErrorCode.PRECONDITION, f"a cluster can have at most {TARGETS_MAX} backup targets")
+    try:
+        check_connection(request.connection)
+        if request.password or not request.plan_only:
+            check_password(request.password)
+    except ValueError as error:
+        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+    # The location may hold backups from an earlier time as a target, when it had a longer rule.
+    target = BackupTarget(request.name, request.connection, request.password, created_at=now, keeps_before=now)
+    target = _apply_settings(target, request)
+    _refuse_overlap(view, target)
+    return target, (Create(target),)
+
+
+def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant) -> tuple[BackupTarget, Transaction]:
+    """Return the changed target and the transaction that stores it. The password cannot be changed."""
+    old = find_target(view, request.name)
+    try:
+        connection = _merge_connection(old.connection, request)
+        check_connection(connection)
+    except ValueError as error:
+        raise SwarmError(ErrorCode.INVALID, str(error)) from None
+    target = _apply_settings(evolve(old, connection=connection), request)
+    if request.cluster_keep is not None:
+        target = evolve(target, keeps_before=NEVER)
+    elif request.force and is_new_location(old, target):
+        target = evolve(target, keeps_before=now)  # the other cluster may have had a longer rule
+    if target == old:
+        return old, ()
+    if not is_new_location(old, target):
+        return target, (Update(target),)
+    _refuse_overlap(view, target)
+    # The catalog may be outdated: a new address may hold other snapshots, and another cluster may have written to a
+    # target that was read-only.
+    stale = [it for it in list_target_repositories(view, target.name) if not it.needs_sync]
+    return target, (Update(target), *[Update(evolve(it, needs_sync=True)) for it in stale])
+
+
+def is_new_location(old: BackupTarget, new: BackupTarget) -> bool:
+    """Return True if a change moves the target, or lets the cluster start writing to it."""
+    return new.connection.url != old.connection.url or (old.is_read_only and not new.is_read_only)
+
+
+def _merge_connection(old: TargetConnection, request: UpdateTargetParameters) -> TargetConnection:
+    url = old.url if request.url is None else normalize_url(request.url)
+    base = old if get_target_kind(url) is get_target_kind(old.url) else TargetConnection(url)
+    return TargetConnection(
+        url,
+        _choose(request.environment, base.environment),
+        _choose(request.ssh_key, base.ssh_key),
+        _choose(request.known_hosts, base.known_hosts),
+        _choose(request.ca_certificate, base.ca_certificate),
+    )
+
+
+def _apply_settings(target: BackupTarget, request: TargetSettingsParameters) -> BackupTarget:
+    changed = evolve(
+        target,
+        cluster_schedule=_choose(request.cluster_schedule, target.cluster_schedule),
+        cluster_keep=_choose(request.cluster_keep, target.cluster_keep),
+        check_schedule=_choose(request.check_schedule, target.check_schedule),
+        is_read_only=_choose(request.is_read_only, target.is_read_only),
+    )
+    check_schedule(changed.cluster_schedule)
+    check_schedule(changed.check_schedule)
+    check_retention(changed.cluster_keep)
+    return changed
+
+
+def _choose(requested: T | None, current: T) -> T:
+    return current if requested is None else requested
+
+
+def _refuse_overlap(view: StoreView, target: BackupTarget) -> None:
+    """Raise EXISTS if two targets would write to one location. Each would expire the other's backups."""
+    for other in view.backups.list_targets():
+        is_rival = other.name != target.name and not other.is_read_only and not target.is_read_only
+        if is_rival and is_overlapping(other.connection.url, target.connection.url):
+            text = f"backup target {other.name} already writes to {other.connection.url}"
+            raise SwarmError(ErrorCode.EXISTS, text, {"hint": "use a separate bucket or directory, or add --read-only"})
+
+
+def refuse_foreign_location(target: BackupTarget, cluster_id: str, snapshot_tags: Sequence[Mapping[str, str]]) -> None:
+    """Raise PRECONDITION if the target is writable, and another cluster made the newest backup there.
+
+    `snapshot_tags` holds the tags of each snapshot in the `cluster` repository, newest first.
+    """
+    writer = next((tags[CLUSTER_TAG] for tags in snapshot_tags if CLUSTER_TAG in tags), cluster_id)
+    if writer != cluster_id and not target.is_read_only:
+        text = f"another cluster writes its backups to {target.connection.url}, and each would expire the other's"
+        hint = (
+            "use a separate bucket or prefix, or add the target with --read-only to restore from it; if the other "
+            f"cluster is gone for good, then run `swarm backup-target update {target.name} --read-write --force`"
+        )
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+
+
+def remove_target(view: StoreView, name: str) -> tuple[BackupTargetView, Transaction]:
+    """Return a target's view and the transaction that removes it. The `backups` planner then deletes its catalog."""
+    target = find_target(view, name)
+    if volumes := list_target_volumes(view, name):
+        text = f"backup target {name} is used by volume{'s' * (len(volumes) > 1)} {', '.join(volumes)}"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"run `swarm volume update {volumes[0]} --no-backup`"})
+    repositories = list_target_repositories(view, name)
+    if any(it.kind in RESTORE_KINDS for each in repositories for it in list_unfinished_operations(view, each.id)):
+        text = f"a restore from backup target {name} is in progress"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "try again after the restore has finished"})
+    return build_target_view(view, target), (Delete(Kind.BACKUP_TARGET, name, target.version),)
+
+
+def start_target_operations(
+    view: StoreView, name: str, kind: OperationKind, volumes: Sequence[str], author: str, now: Instant, ids: IdGenerator
+) -> tuple[tuple[BackupOperation, ...], Transaction]:
+    """Return the operations that back up the cluster to a target, check it or scan it, and the changes that queue them.
+
+    A check with `volumes` covers only their repositories. A scan with `volumes` reads the repository of exactly that
+    group, which the catalog need not know yet.
+    """
+    target = find_target(view, name)
+    known = list_target_repositories(view, name)
+    paths: dict[str, tuple[str, ...]] = {CLUSTER_REPOSITORY: ()}
+    if kind is OperationKind.BACK_UP_CLUSTER:
+        require_writable(target)
+    elif kind is OperationKind.CHECK:
+        require_writable(target)  # restic locks a repository while it checks it
+        selected = [it for it in known if not volumes or set(volumes) & set(it.volumes)]
+        paths = {it.path: it.volumes for it in selected if view.backups.find_latest_backup(it.id) is not None}
+        if missing := [volume for volume in volumes if not any(volume in group for group in paths.values())]:
+            raise SwarmError(ErrorCode.NOT_FOUND, f"backup target {name} has no backup of volume {missing[0]}")
+        if not paths:
+            raise SwarmError(ErrorCode.PRECONDITION, f"backup target {name} has no backups to check yet")
+    elif kind is not OperationKind.SYNC:
+        raise SwarmError(ErrorCode.INVALID, f"a {kind} operation cannot be requested for a target")
+    elif volumes:
+        if problem := next(filter(None, map(find_volume_name_problem, volumes)), ""):
+            raise SwarmError(ErrorCode.INVALID, problem)
+        group = tuple(sorted(set(volumes)))
+        paths = {build_volume_repository_path(group): group}
+    else:
+        paths |= {it.path: it.volumes for it in known}
+    return request_operations(view, [(name, *entry) for entry in paths.items()], kind, author, now, ids)

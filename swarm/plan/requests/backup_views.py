@@ -1,0 +1,90 @@
+"""Builds the replies that describe backup targets and backups. Pure. No reply contains a password or a credential."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.backups.policy import KEEP_ALL, Retention
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
+from swarm.model.ids import NEVER, Instant
+from swarm.model.store.view import StoreView
+from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.backups.schedule import find_newest_backup
+
+
+@frozen
+class RepositoryView:
+    """A repository with a summary of its catalog."""
+
+    repository: BackupRepository
+    backup_count: int = 0
+    latest: Backup | None = None
+
+
+@frozen
+class BackupTargetView:
+    """A target without its password and credentials. Users other than admins see only the first two fields."""
+
+    name: str
+    is_read_only: bool = False
+    url: str = ""
+    variables: tuple[str, ...] = ()
+    """The names of the target's environment variables."""
+    cluster_schedule: str = ""
+    cluster_keep: Retention = KEEP_ALL
+    check_schedule: str = ""
+    volumes: tuple[str, ...] = ()
+    """The volumes whose policies name the target."""
+    repositories: tuple[RepositoryView, ...] = ()
+    created_at: Instant = NEVER
+
+
+@frozen
+class VolumeBackupView:
+    """A backup, with its location and the volumes that it holds."""
+
+    backup: Backup
+    target: str
+    volumes: tuple[str, ...]
+
+
+def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None = None) -> BackupTargetView:
+    """Describe a target and its repositories. If `now` is given, a misdated backup does not hide the latest one."""
+    catalogs = [(it, view.backups.list_backups(it.id)) for it in list_target_repositories(view, target.name)]
+    return BackupTargetView(
+        target.name,
+        target.is_read_only,
+        target.connection.url,
+        tuple(sorted(target.connection.environment)),
+        target.cluster_schedule,
+        target.cluster_keep,
+        target.check_schedule,
+        tuple(list_target_volumes(view, target.name)),
+        tuple([RepositoryView(it, len(backups), find_newest_backup(backups, now)) for it, backups in catalogs]),
+        target.created_at,
+    )
+
+
+def list_target_repositories(view: StoreView, name: str) -> list[BackupRepository]:
+    """Return a target's repositories, sorted by path."""
+    return sorted([it for it in view.backups.list_repositories() if it.target == name], key=lambda it: it.path)
+
+
+def list_target_volumes(view: StoreView, name: str) -> list[str]:
+    """Return the sorted names of the volumes whose policies name a target."""
+    return sorted([it.name for it in view.volumes.all() if it.backup is not None and it.backup.target == name])
+
+
+def list_volume_backups(view: StoreView, name: str, user: User | None) -> tuple[VolumeBackupView, ...]:
+    """Return the backups that hold a volume, newest first, including those of earlier groups and targets.
+
+    `user` is None for an operator on a node. A deployer sees only backups in which every volume is their own.
+    """
+    backups = [
+        VolumeBackupView(backup, repository.target, repository.volumes)
+        for repository in view.backups.list_volume_repositories(name)
+        if user is None or user.access is UserRole.ADMIN or all(owns_name(user, it) for it in repository.volumes)
+        for backup in view.backups.list_backups(repository.id)
+    ]
+    return tuple(sorted(backups, key=lambda it: (it.backup.at, it.backup.id), reverse=True))

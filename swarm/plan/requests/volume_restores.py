@@ -1,0 +1,216 @@
+"""Computes the changes for `swarm volume restore`: start, confirm and cancel a restore. Pure.
+
+A deployer may act on a restore only if every volume that it reads or writes, and every volume and service that is used
+together with a destination, belongs to their stacks. Only these functions know which backup a request selects, so they
+make that check.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Protocol
+
+from attrs import evolve, frozen
+
+from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
+from swarm.model.changes import Transaction, Update
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import NEVER, Instant
+from swarm.model.store.view import StoreView
+from swarm.model.text.quote import quote_input
+from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.access.backups import require_own_group
+from swarm.plan.backups.restores import (
+    cancel_restore,
+    choose_restore_node,
+    list_destinations,
+    list_unfinished_restores,
+    queue_restore,
+)
+from swarm.plan.backups.schedule import is_misdated
+from swarm.plan.requests.backup_views import VolumeBackupView, list_volume_backups
+from swarm.plan.requests.lookup import find_node
+from swarm.plan.requests.volume_archives import check_destination_name
+from swarm.plan.volumes.swap import SwapPreview, preview_swap
+
+
+class RestoreParameters(Protocol):
+    """The fields of a request to restore a volume."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def at(self) -> Instant | None: ...
+    @property
+    def snapshot(self) -> str: ...
+    @property
+    def new_name(self) -> str: ...
+    @property
+    def node(self) -> str: ...
+    @property
+    def is_confirmed(self) -> bool: ...
+
+
+@frozen
+class RestoreView:
+    """A restore, with the backup that it reads and the effects of its swap."""
+
+    operation: BackupOperation
+    target: str
+    volumes: tuple[str, ...]
+    """The names of the volumes in the backup, in the order of `BackupOperation.destinations`."""
+    backup_at: Instant
+    preview: SwapPreview
+    """The effects that a swap would have now."""
+    set_aside: tuple[str, ...] = ()
+    """For a finished restore, the Docker volumes in which its node keeps the replaced data."""
+
+
+def start_restore(
+    view: StoreView, request: RestoreParameters, user: User | None, author: str, id: str, now: Instant
+) -> Transaction:
+    """Return the transaction that creates the restore `id`. `user` is None for an operator on a node."""
+    chosen = select_backup(view, request.name, request.at, request.snapshot, now)
+    destinations = name_destinations(chosen.volumes, request.name, request.new_name)
+    _authorize(view, user, chosen.volumes, destinations)
+    if request.node and user is not None and user.access is not UserRole.ADMIN:
+        text = f"{user.name} may not choose the node of a restore: only admins move volumes"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "omit --node"})
+    named = find_node(view, request.node) if request.node else None
+    node = named or choose_restore_node(view, destinations, beside=chosen.volumes)
+    is_confirmed = request.is_confirmed or bool(request.new_name)
+    queued = queue_restore(
+        view, chosen.backup, destinations, node.id, id, now, is_confirmed=is_confirmed, requested_by=author
+    )
+    # The store detects conflicts by object. These updates change nothing, but make concurrent requests conflict.
+    guarded = [view.backups.get_repository(chosen.backup.repository), *map(view.volumes.get_by_name, destinations)]
+    return (*(Update(stored) for stored in guarded if stored is not None), *queued)
+
+
+def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str, now: Instant) -> VolumeBackupView:
+    """Return the volume's backup with the ID `snapshot`, or its last backup at or before `at`, or else its newest.
+
+    A misdated backup counts as the newest only if there is no other.
+    """
+    if at is not None and (snapshot or not math.isfinite(at)):
+        raise SwarmError(ErrorCode.INVALID, "specify either a valid time or a backup ID")
+    # The list is not filtered by user. Otherwise a deployer who may not restore the newest backup would silently get an
+    # older one.
+    backups = list_volume_backups(view, name, None)
+    details = {"hint": f"run `swarm volume backups {name}` to list them"}
+    if not backups:
+        raise SwarmError(ErrorCode.NOT_FOUND, f"volume {quote_input(name)} has no backups")
+    if snapshot:
+        # The catalog has the first digits of restic's ID, and `restic snapshots --json` shows all of them.
+        matches = [it for it in backups if snapshot.startswith(it.backup.snapshot)]
+        if not matches:
+            raise SwarmError(ErrorCode.NOT_FOUND, f"volume {name} has no backup {quote_input(snapshot)}", details)
+        return matches[0]
+    if at is None:
+        return next((it for it in backups if not is_misdated(it.backup.at, now)), backups[0])
+    # Times are listed in whole seconds, and the listed time of a backup must select that backup.
+    earlier = [it for it in backups if math.floor(it.backup.at) <= at]
+    if not earlier:
+        oldest = datetime.fromtimestamp(backups[-1].backup.at, UTC)
+        text = (
+            f"volume {name} has no backup from that time or earlier; the oldest is from {oldest:%Y-%m-%d %H:%M:%S} UTC"
+        )
+        raise SwarmError(ErrorCode.NOT_FOUND, text, details)
+    return earlier[0]
+
+
+def name_destinations(volumes: Sequence[str], name: str, new_name: str) -> tuple[str, ...]:
+    """Return the volume that receives each of a backup's volumes.
+
+    With `new_name`, the volume `name` gets that name, and each other volume gets `NEW_NAME-VOLUME`. All new names
+    therefore belong to the same stack.
+    """
+    if not new_name:
+        return tuple(volumes)
+    destinations = tuple([new_name if volume == name else f"{new_name}-{volume}" for volume in volumes])
+    for destination in destinations:
+        check_destination_name(destination)
+        if destination in volumes:
+            text = f"cannot restore as {destination}: a volume in the backup has that name"
+            raise SwarmError(ErrorCode.INVALID, text, {"hint": "choose another name, or omit --as to restore in place"})
+    return destinations
+
+
+def confirm_restore(view: StoreView, name: str, operation_id: str, user: User | None) -> Transaction:
+    """Return the transaction that allows a restore to replace its volumes. Raises PRECONDITION if it has failed."""
+    operation = find_restore(view, operation_id, user)
+    if name not in list_destinations(operation):  # the audit record names this volume
+        raise SwarmError(ErrorCode.INVALID, f"the restore does not replace volume {quote_input(name)}")
+    if operation.phase is OperationPhase.FAILED:
+        raise SwarmError(ErrorCode.PRECONDITION, f"the restore has failed: {operation.error}")
+    return () if operation.is_confirmed else (Update(evolve(operation, is_confirmed=True)),)
+
+
+def cancel_restores(
+    view: StoreView, name: str, operation_id: str, user: User | None, author: str, now: Instant
+) -> tuple[tuple[BackupOperation, ...], Transaction]:
+    """Return the unfinished restores from or to a volume, and the transaction that cancels them. `operation_id` selects
+    one of them. Raises NOT_FOUND if there is none, and PRECONDITION if all have begun their swap.
+    """
+    operations = [it for it in list_unfinished_restores(view) if operation_id in ("", it.id)]
+    # A restore into the volume takes precedence over the rehearsals that only read its backups.
+    matches = [it for it in operations if name in list_destinations(it)] or [
+        it for it in operations if name in _list_sources(view, it)
+    ]
+    if not matches:
+        raise SwarmError(ErrorCode.NOT_FOUND, f"volume {quote_input(name)} is not being restored")
+    canceled = [find_restore(view, it.id, user) for it in matches if it.phase is not OperationPhase.SWAPPING]
+    if not canceled:
+        hint = f"to go back to the old data, run `swarm volume inspect {name}` and `swarm volume promote`"
+        text = f"cannot cancel the restore of volume {name}: the data is already being replaced"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+    reason = f"canceled by {author}; no data was replaced"
+    return tuple(canceled), tuple([change for it in canceled for change in cancel_restore(view, it, reason, now)])
+
+
+def find_restore(view: StoreView, operation_id: str, user: User | None) -> BackupOperation:
+    """Return a restore of volumes. Raises NOT_FOUND, or DENIED if it is not the user's own."""
+    operation = view.backups.get_operation(operation_id)
+    if operation is None or operation.kind is not OperationKind.RESTORE_VOLUMES:
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no restore {quote_input(operation_id)}")
+    _authorize(view, user, _list_sources(view, operation), list_destinations(operation))
+    return operation
+
+
+def build_restore_view(view: StoreView, operation: BackupOperation) -> RestoreView:
+    """Describe a restore for the command."""
+    backups = view.backups.list_backups(operation.repository)
+    return RestoreView(
+        operation,
+        operation.repository.partition("/")[0],
+        _list_sources(view, operation),
+        next((backup.at for backup in backups if backup.snapshot == operation.snapshot), NEVER),
+        preview_swap(view, list_destinations(operation), operation.node_id),
+        tuple(_find_set_aside_volumes(view, operation)),
+    )
+
+
+def _find_set_aside_volumes(view: StoreView, operation: BackupOperation) -> Iterator[str]:
+    for volume in filter(None, map(view.volumes.get_by_name, list_destinations(operation))):
+        generations = [primary.generation for primary in volume.homes if primary.generation is not None]
+        replaced = {token for it in generations if it.token in operation.generations for token in it.ancestors[:1]}
+        for directory in volume.directories:
+            if directory.node_id == operation.node_id and directory.set_aside_as and directory.token in replaced:
+                yield directory.set_aside_as
+
+
+def _list_sources(view: StoreView, operation: BackupOperation) -> tuple[str, ...]:
+    repository = view.backups.get_repository(operation.repository)
+    return () if repository is None else repository.volumes
+
+
+def _authorize(view: StoreView, user: User | None, sources: Iterable[str], destinations: Sequence[str]) -> None:
+    if user is None or user.access is UserRole.ADMIN:
+        return
+    if foreign := [name for name in (*sources, *destinations) if not owns_name(user, name)]:
+        text = f"{user.name} may not restore this backup: volume {foreign[0]} is in none of their stacks"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "ask an admin"})
+    for name in destinations:
+        require_own_group(view, user, name, "restore")

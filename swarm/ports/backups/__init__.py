@@ -1,0 +1,1 @@
+"""The interface to restic, which stores backups."""

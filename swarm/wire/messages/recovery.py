@@ -1,0 +1,15 @@
+"""The message with which `swarm recover` follows its progress."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.backups.recovery import RecoveryStatus
+from swarm.runtime.message import Request
+from swarm.wire.registry import OPERATORS, At, wire_message
+
+
+@wire_message("control.recovery.get", to="control", at=At.LEADER, roles=OPERATORS)
+@frozen
+class GetRecoveryStatus(Request[RecoveryStatus]):
+    """Get the state of the images and volumes that a recovery brings back."""

@@ -1,0 +1,172 @@
+"""Tests how releases change the backup policies of volumes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import evolve
+
+from swarm.model.backups.policy import BackupPolicy, Retention
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget, TargetConnection, build_volume_repository_path
+from swarm.model.changes import Create
+from swarm.model.ids import Instant
+from swarm.model.objects import Volume
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, TaskSpec
+from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration, StackPart, VolumeBackup
+from swarm.model.users import USER_PREFIX, User, UserRole
+from swarm.model.versions import BACKUPS_VERSION, compute_message_version, compute_transaction_version
+from swarm.plan.stacks.declarations import batch_declaration, join_fragments
+from swarm.plan.stacks.history import delete_stack
+from swarm.plan.stacks.reports import DeployResult
+from swarm.wire.messages.backups import SetBackupPolicy
+from swarm.wire.messages.stacks import DeployStack, UploadStackFragment, build_step_request
+from tests.plan.stacks.world import StackWorld, declare, service
+
+DAILY = VolumeBackup("shop_data", "offsite", "0 3 * * *", Retention(daily=7))
+SHORT = evolve(DAILY, keep=Retention(daily=2))
+
+
+def database(
+    *rules: VolumeBackup, image: str = "db:1", volumes: str = "shop_data", replicas: int = 1, **mount: Any
+) -> StackDeclaration:
+    mounts = tuple([Mount(f"/{number}", name, **mount) for number, name in enumerate(volumes.split())])
+    spec = evolve(service("db", image, replicas=replicas), task=TaskSpec(ContainerSpec(image, mounts=mounts)))
+    return declare(spec, backups=rules)
+
+
+class PolicyWorld(StackWorld):
+    def __init__(self) -> None:
+        super().__init__()
+        self.commit(*(Create(BackupTarget(name, TargetConnection("/b"), "pw")) for name in ("offsite", "nas")))
+
+    def policy(self, name: str = "shop_data") -> BackupPolicy | None:
+        volume = self.store.volumes.get_by_name(name)
+        return None if volume is None else volume.backup
+
+    def add_daily_backups(self, count: int) -> None:
+        repository = BackupRepository("offsite", build_volume_repository_path(["shop_data"]), ("shop_data",))
+        backups = [Backup(repository.id, f"b{day}", Instant(self.now - day * 86400)) for day in range(count)]
+        self.commit(*map(Create, [repository, *backups]))
+
+
+def list_steps(result: DeployResult) -> list[str]:
+    assert result.problems == ()
+    return [f"{step.verb} {step.name}: {step.text}" for step in result.steps if step.kind == "backup-policy"]
+
+
+def test_deploy_sets_the_policy_once_and_omitted_settings_are_kept() -> None:
+    world = PolicyWorld()
+    plan = world.deploy(database(DAILY), plan_only=True)
+    assert list_steps(plan) == ["create shop_data: to offsite, schedule '0 3 * * *', keep 7d"]
+    assert build_step_request(plan.steps[0], database(DAILY), None) == SetBackupPolicy(
+        "shop_data", "offsite", "0 3 * * *", Retention(daily=7), may_create=True
+    )
+    world.ship(database(DAILY))
+    for same in (database(DAILY), database(VolumeBackup("shop_data", "offsite")), database()):
+        assert world.deploy(same).steps == ()
+    moved = database(VolumeBackup("shop_data", "nas", ""))
+    assert list_steps(world.deploy(moved)) == [
+        "update shop_data: to nas (was offsite), schedule none (was '0 3 * * *')"
+    ]
+    world.finish()
+    assert evolve(world.policy(), since=0, keeps_before=0) == BackupPolicy("nas", "", Retention(daily=7))
+
+
+def test_only_an_explicit_false_stops_backups() -> None:
+    world = PolicyWorld()
+    world.ship(database())
+    world.ship(database(DAILY, image="db:2"))
+    policy = world.policy()
+    assert world.roll_back_stack().warnings == ()
+    world.finish()
+    world.commit(*delete_stack(world.store, "shop"))
+    assert world.policy() == policy is not None
+    off = database(VolumeBackup("shop_data", ""))
+    result = world.deploy(off)
+    assert list_steps(result) == ["remove shop_data: no more backups to offsite; the existing ones are kept"]
+    world.finish()
+    assert (result.warnings, world.policy(), world.deploy(off).steps) == ((), None, ())
+
+
+def test_plan_counts_the_backups_that_a_shorter_retention_deletes() -> None:
+    world = PolicyWorld()
+    world.ship(database(DAILY))
+    world.rehearsal.now += 8 * 86400
+    world.add_daily_backups(8)  # one has expired already
+    plan = world.deploy(database(SHORT), plan_only=True)
+    assert list_steps(plan) == ["update shop_data: keep 2d (was 7d)"]
+    assert plan.warnings == ("the new retention rule deletes 5 existing backups of shop_data in offsite",)
+    world.ship(database(VolumeBackup("shop_data", "")))
+    assert world.deploy(database(SHORT), plan_only=True).warnings == ()  # a new policy deletes no earlier backup
+
+
+def test_failed_release_turns_backups_on_but_does_not_shorten_retention() -> None:
+    world = PolicyWorld()
+    world.ship(database())
+    world.broken.add("db:2")
+    for rule in (DAILY, SHORT):
+        assert world.ship(database(rule, image="db:2"), FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
+        assert world.policy().keep == DAILY.keep
+
+
+def test_volume_that_loses_its_cover_is_named() -> None:
+    world = PolicyWorld()
+    world.commit(Create(Volume("shop_files")))
+    world.ship(database(DAILY))
+    world.ship(database(DAILY, volumes="shop_data shop_files"))
+    for result in (world.deploy(database(DAILY), plan_only=True), world.roll_back_stack()):
+        assert [text.partition(":")[0] for text in result.warnings] == ["volume shop_files will no longer be backed up"]
+
+
+def test_unknown_target_is_refused_before_anything_changes() -> None:
+    world = PolicyWorld()
+    version = world.store.version
+    (problem,) = world.deploy(database(evolve(DAILY, target="ofsite"))).problems
+    assert (problem.text, world.store.version) == (
+        "backup-policy shop_data: there is no backup target 'ofsite'",
+        version,
+    )
+
+
+def test_volume_may_become_local_and_get_backups_in_one_release() -> None:
+    world = PolicyWorld()
+    world.ship(database(options=(ANYWHERE_VOLUME_OPTION,)))
+    assert world.ship(database(DAILY)).result is ReleaseResult.SUCCEEDED
+    assert world.policy() is not None
+
+
+def test_template_covers_the_declared_replicas_and_existing_slots() -> None:
+    world, template = PolicyWorld(), "shop_d{{.Task.Slot}}"
+    world.commit(*(Create(Volume(name)) for name in ("shop_d7", "shop_d7.lost-1", "shop_dump1")))
+    rules = evolve(DAILY, name=template), VolumeBackup("shop_d2", "nas")
+    world.ship(database(*rules, volumes=template, replicas=2))
+    assert {it.name: it.backup.target for it in world.store.volumes.all() if it.backup} == {
+        "shop_d1": "offsite",
+        "shop_d2": "nas",
+        "shop_d7": "offsite",
+    }
+
+
+def test_deployer_sets_policies_only_on_own_volumes() -> None:
+    world, author = PolicyWorld(), f"{USER_PREFIX}ann"
+    world.set_users(User("ann", UserRole.DEPLOYER, ("shop",)))
+    for rule in (evolve(DAILY, name="blog_data"), evolve(DAILY, schedule="* * * * *")):
+        assert [problem.code for problem in world.deploy(database(rule), author=author).problems] == ["denied"]
+    assert world.ship(database(DAILY), author=author).result is ReleaseResult.SUCCEEDED
+
+
+def test_older_managers_get_no_declaration_with_backups() -> None:
+    declaration = database(DAILY)
+    *_, last = batches = batch_declaration(declaration, 1)
+    assert join_fragments("shop", batches) == declaration
+    assert compute_message_version(DeployStack(declaration)) == BACKUPS_VERSION
+    assert compute_message_version(UploadStackFragment(last)) == BACKUPS_VERSION
+    assert compute_transaction_version((Create(StackPart("p", last)),)) == BACKUPS_VERSION
+    assert compute_message_version(DeployStack(database())) < BACKUPS_VERSION
+
+
+def test_template_covers_the_first_slot_of_a_service_without_replicas() -> None:
+    world, template = PolicyWorld(), "shop_d{{.Task.Slot}}"
+    world.ship(database(evolve(DAILY, name=template), volumes=template, replicas=0))
+    assert world.policy("shop_d1") is not None
