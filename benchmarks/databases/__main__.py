@@ -49,9 +49,19 @@ def create(cluster: Machines) -> None:
     cluster.wait(is_accepting_queries)
 
 
+def create_tables(rows: int) -> None:
+    """Create and fill the tables that the clients write to."""
+    filler = f"rpad(i::text, {ROW_BYTES - 60}, 'x')"
+    ask(
+        f"create table accounts as select i as id, 0 as balance, {filler} as filler from generate_series(0, {rows - 1}) i"
+    )
+    ask("alter table accounts add primary key (id)")
+    ask("create table written (client int, number int)")
+
+
 def get_primary_node(cluster: Machines) -> str:
     """Return the hostname of the node that holds the data."""
-    (volume,) = cluster.ask("volume", "ls")
+    (volume,) = cluster.ask("volume", "inspect", "pgdata")
     return str(volume["volume"]["homes"][0]["hostname"])
 
 
@@ -120,12 +130,7 @@ def main() -> None:
     rows = int(next((word for word in sys.argv[1:] if word.isdigit()), "1000")) * 1_000_000 // ROW_BYTES
     with machines(["w1", "w2"]) as cluster:
         create(cluster)
-        filler = f"rpad(i::text, {ROW_BYTES - 60}, 'x')"
-        ask(
-            f"create table accounts as select i as id, 0 as balance, {filler} as filler from generate_series(0, {rows - 1}) i"
-        )
-        ask("alter table accounts add primary key (id)")
-        ask("create table written (client int, number int)")
+        create_tables(rows)
         size = ask("select pg_database_size('postgres') / 1000000")[0]
         print(f"{size} MB, {CLIENTS} clients, load {os.getloadavg()[0]:.0f}", flush=True)
         with Clients(CLIENTS, rows) as clients:
