@@ -61,6 +61,7 @@ backup-target backup x
 backup-target check x
 backup-target inspect x
 backup-target ls
+backup-target prune x
 backup-target rm x
 backup-target scan x
 backup-target update x --read-only

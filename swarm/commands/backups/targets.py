@@ -47,7 +47,12 @@ from swarm.wire.messages.backups import (
 
 PASSWORD_RANDOM_BYTES = 20
 _REPLY_TIMEOUT_S = TARGET_TEST_TIMEOUT_S + DAEMON_REQUEST_TIMEOUT_S
-_OPERATION_NOUNS = {OperationKind.BACK_UP_CLUSTER: "backup", OperationKind.CHECK: "check", OperationKind.SYNC: "scan"}
+_OPERATION_NOUNS = {
+    OperationKind.BACK_UP_CLUSTER: "backup",
+    OperationKind.CHECK: "check",
+    OperationKind.PRUNE: "prune",
+    OperationKind.SYNC: "scan",
+}
 
 
 @frozen
@@ -173,7 +178,7 @@ def remove_target(context: Context, name: str) -> None:
 
 
 def run_operations(context: Context, name: str, kind: OperationKind, volumes: Sequence[str], wait: WaitOptions) -> None:
-    """Back up the cluster's state to a target, or check or scan its repositories, and wait for the result."""
+    """Back up the cluster's state to a target, or check, prune or scan its repositories, and wait for the result."""
     operations = context.ask(StartTargetOperations(name, kind, tuple(volumes)))
     noun, hint = _OPERATION_NOUNS[kind], f"run `swarm backup-target inspect {name}` to see the result"
     if wait.detach:
@@ -192,6 +197,8 @@ def _print_results(context: Context, name: str, operations: Iterable[BackupOpera
             line = f"backup {operation.snapshot} of the cluster is in {name}"
         elif operation.kind is OperationKind.CHECK:
             line = f"{operation.repository}: {count}, no errors found"
+        elif operation.kind is OperationKind.PRUNE:
+            line = f"{operation.repository}: {count}, unused data deleted"
         else:
             line = f"{operation.repository}: {count}"
         output.print_lines([line])

@@ -163,6 +163,16 @@ def check(
     targets.run_operations(context, name, OperationKind.CHECK, volumes or (), wait)
 
 
+@app.command("prune")
+@pass_context
+def prune(context: Context, wait: WaitOptions, name: TargetName) -> None:
+    """Free the space that expired backups and failed uploads use in a target."""
+    from swarm.commands.backups import targets
+    from swarm.model.backups.operations import OperationKind
+
+    targets.run_operations(context, name, OperationKind.PRUNE, (), wait)
+
+
 @app.command("scan")
 @pass_context
 def scan(

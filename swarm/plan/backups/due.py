@@ -88,8 +88,7 @@ def find_maintenance_times(
         times[OperationKind.FORGET] = retry_at
     if view.backups.find_latest_backup(repository.id) is None:
         return times
-    # A damaged repository is not pruned, because unreferenced data may be needed to repair it.
-    if may_delete(view, target, repository, group) and repository.check_failure is None:
+    if not find_prune_obstacle(view, target, repository, group):
         last_at = _pick_latest(repository.pruned_at, repository.created_at, now)
         if (prune_at := find_next_time(target.check_schedule, repository.id, last_at)) is not None:
             times[OperationKind.PRUNE] = max(prune_at, retry_at)
@@ -112,6 +111,16 @@ def may_delete(view: StoreView, target: BackupTarget, repository: BackupReposito
     if target.is_read_only or not rules or any(rule.keeps_all for rule in rules):
         return False
     return not is_repository_recovering(view, repository)
+
+
+def find_prune_obstacle(
+    view: StoreView, target: BackupTarget, repository: BackupRepository, group: BackupGroup | None
+) -> str:
+    """Return the reason why the repository must not be pruned, or an empty string."""
+    if not may_delete(view, target, repository, group):
+        return "all backups of the repository are kept"
+    # Unreferenced data may be needed to repair a damaged repository.
+    return "" if repository.check_failure is None else "the latest check of the repository has failed"
 
 
 def select_snapshots_to_forget(

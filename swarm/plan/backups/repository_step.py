@@ -59,8 +59,6 @@ JOBS_MAX = 4
 DELETIONS_MAX = 500
 """The maximum number of catalog entries that one transaction deletes after their target was removed."""
 
-_DELETING_KINDS = (OperationKind.FORGET, OperationKind.PRUNE)
-
 
 def count_jobs_by_node(view: StoreView) -> Counter[NodeId]:
     """Return the number of operations that occupy each node. Those of the leader are counted under `NO_NODE`."""
@@ -143,7 +141,9 @@ class RepositoryStep:
     def _find_prohibition(self, target: BackupTarget, repository: BackupRepository, operation: BackupOperation) -> str:
         if target.is_read_only and operation.kind not in (*RESTORE_KINDS, OperationKind.SYNC):
             return f"backup target {target.name} is read-only"
-        if operation.kind in _DELETING_KINDS and not due.may_delete(self._view, target, repository, self._group):
+        if operation.kind is OperationKind.PRUNE:
+            return due.find_prune_obstacle(self._view, target, repository, self._group)
+        if operation.kind is OperationKind.FORGET and not due.may_delete(self._view, target, repository, self._group):
             return "all backups of the repository are now kept"
         return ""
 

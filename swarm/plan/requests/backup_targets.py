@@ -21,6 +21,7 @@ from swarm.model.backups.connections import (
 )
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
+from swarm.model.backups.repositories import BackupRepository
 from swarm.model.backups.targets import (
     CLUSTER_REPOSITORY,
     BackupTarget,
@@ -33,6 +34,8 @@ from swarm.model.ids import NEVER, IdGenerator, Instant
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import Labels
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.due import find_prune_obstacle
+from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
 from swarm.plan.requests.backup_policies import (
     check_retention,
@@ -225,7 +228,7 @@ def remove_target(view: StoreView, name: str) -> tuple[BackupTargetView, Transac
 def start_target_operations(
     view: StoreView, name: str, kind: OperationKind, volumes: Sequence[str], author: str, now: Instant, ids: IdGenerator
 ) -> tuple[tuple[BackupOperation, ...], Transaction]:
-    """Return the operations that back up the cluster to a target, check it or scan it, and the changes that queue them.
+    """Return the operations that back up the cluster to a target, or check, prune or scan it, and their changes.
 
     A check with `volumes` covers only their repositories. A scan with `volumes` reads the repository of exactly that
     group, which the catalog need not know yet.
@@ -243,6 +246,8 @@ def start_target_operations(
             raise SwarmError(ErrorCode.NOT_FOUND, f"backup target {name} has no backup of volume {missing[0]}")
         if not paths:
             raise SwarmError(ErrorCode.PRECONDITION, f"backup target {name} has no backups to check yet")
+    elif kind is OperationKind.PRUNE:
+        paths = {it.path: it.volumes for it in _list_prunable_repositories(view, target)}
     elif kind is not OperationKind.SYNC:
         raise SwarmError(ErrorCode.INVALID, f"a {kind} operation cannot be requested for a target")
     elif volumes:
@@ -253,3 +258,20 @@ def start_target_operations(
     else:
         paths |= {it.path: it.volumes for it in known}
     return request_operations(view, [(name, *entry) for entry in paths.items()], kind, author, now, ids)
+
+
+def _list_prunable_repositories(view: StoreView, target: BackupTarget) -> list[BackupRepository]:
+    """Return the repositories that may hold unused data and allow its deletion. Raise PRECONDITION if there are none."""
+    require_writable(target)
+    groups = {group.repository_id: group for group in list_backup_groups(view)}
+    prunable = [
+        repository
+        for repository in list_target_repositories(view, target.name)
+        # A failed upload leaves data behind, even if it was the repository's first.
+        if view.backups.find_latest_backup(repository.id) is not None or repository.backup_failure is not None
+        if not find_prune_obstacle(view, target, repository, groups.get(repository.id))
+    ]
+    if not prunable:
+        hint = "a repository is not pruned while all of its backups are kept, or after a failed check"
+        raise SwarmError(ErrorCode.PRECONDITION, f"backup target {target.name} has nothing to prune", {"hint": hint})
+    return prunable

@@ -77,7 +77,7 @@ class ListBackupTargets(Request[tuple[BackupTargetView, ...]]):
 @wire_message("backups.start_operations", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
 @frozen
 class StartTargetOperations(Request[tuple[BackupOperation, ...]]):
-    """Queue a backup of the cluster's state, or a check or sync of a target's repositories, and return the operations."""
+    """Queue a backup of the cluster's state, or a check, prune or sync of a target's repositories."""
 
     name: str
     kind: OperationKind

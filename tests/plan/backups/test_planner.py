@@ -504,6 +504,7 @@ ACTIONS = {
     "request": lambda world, node: world.queue(),
     "request elsewhere": lambda world, node: world.queue(target="other"),
     "check": lambda world, node: world.queue(CHECK),
+    "prune": lambda world, node: world.queue(OperationKind.PRUNE),
     "restore": lambda world, node: world.queue(RESTORE_IMAGE, node_id=node, snapshot="00000001"),
     "succeed": lambda world, node: end_first_running(world, world.succeed),
     "fail": lambda world, node: end_first_running(world, world.fail),

@@ -14,7 +14,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, CsiVolumeSpec, Mount, NodeDescription
 from swarm.model.states import Role
 from swarm.model.versions import BACKUPS_VERSION
-from swarm.plan.backups.operations import queue_operation
+from swarm.plan.backups.operations import fail_operation, queue_operation
 from swarm.plan.log_descriptions import describe_log_entry
 from swarm.plan.requests import backup_policies, backup_targets, backup_views
 from swarm.plan.requests.authorization import authorize_changes
@@ -37,7 +37,7 @@ from tests.plan.requests.world import NOW
 
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "canary-key"}
 ADD = AddBackupTarget(TARGET, TargetConnection("s3:https://s3.example/shop", KEYS), "canary-password")
-CHECK, SYNC = OperationKind.CHECK, OperationKind.SYNC
+CHECK, PRUNE, SYNC = OperationKind.CHECK, OperationKind.PRUNE, OperationKind.SYNC
 
 
 def refuse(function, *args, **options) -> str:
@@ -189,12 +189,24 @@ def test_check_covers_the_repositories_that_have_backups(world):
     assert len(world.store.backups.list_operations()) == 3, "the second request joined the first"
 
 
+def test_prune_skips_damaged_repositories_and_those_that_keep_everything(world):
+    assert "nothing to prune" in refuse(world.start, PRUNE)
+    for name in ("data", "damaged", "kept", "first-upload-failed"):
+        world.request_policy(TARGET, name=name, keep=KEEP_ALL if name == "kept" else None, may_create=True)
+    for name in ("data", "damaged", "kept", "without-policy"):
+        world.add_backup("aaaa", 1.0, name)
+    for kind, name in ((CHECK, "damaged"), (OperationKind.BACK_UP_VOLUMES, "first-upload-failed")):
+        operation = world.store.backups.get_operation(world.queue(kind, name))
+        world.apply(fail_operation(world.store, operation, "error", world.now))
+    assert world.start(PRUNE) == [build_volume_repository_path([name]) for name in ("data", "first-upload-failed")]
+
+
 def test_read_only_target_can_only_be_scanned(world):
     assert world.start(OperationKind.BACK_UP_CLUSTER) == ["cluster"]
     world.update(is_read_only=True)
-    for kind in (CHECK, OperationKind.BACK_UP_CLUSTER):
+    for kind in (CHECK, PRUNE, OperationKind.BACK_UP_CLUSTER):
         assert "read-only" in refuse(world.start, kind)
-    assert "cannot be requested" in refuse(world.start, OperationKind.PRUNE)
+    assert "cannot be requested" in refuse(world.start, OperationKind.FORGET)
     assert "not a valid volume name" in refuse(world.start, SYNC, "../cluster")
     (path,) = world.start(SYNC, "wal", "data", "wal")
     assert world.repository("data", "wal").volumes == ("data", "wal")

@@ -141,7 +141,9 @@ class VolumeBackups(Feature):
         await self.story.ask(CancelRestore(self._volumes.pick_volume().name))
 
     async def maintain_target(self) -> None:
-        kind = self.draw.pick((OperationKind.CHECK, OperationKind.SYNC, OperationKind.BACK_UP_CLUSTER))
+        kind = self.draw.pick(
+            (OperationKind.CHECK, OperationKind.PRUNE, OperationKind.SYNC, OperationKind.BACK_UP_CLUSTER)
+        )
         await self.story.ask(StartTargetOperations(TARGET, kind))
 
     async def update_target(self) -> None:
