@@ -1,4 +1,7 @@
-"""Warns when the removal of services ends the backups of a volume, by splitting the group that it was backed up with."""
+"""Reports how the removal of services affects the backups of their volumes.
+
+A volume with its own policy is still backed up afterward. A volume without one is not, if the removal splits its group.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,15 @@ from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.backups.groups import describe_ended_backups
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
+
+
+def fetch_volumes_with_policy(context: Context, services: Iterable[Service]) -> list[str]:
+    """Return the names of the services' volumes that have a backup policy."""
+    names = {service.spec.name for service in services if find_local_volumes(service.spec)}
+    views = _fetch_volumes(context) if names else ()
+    return [
+        view.volume.name for view in views if view.volume.backup is not None and not names.isdisjoint(view.services)
+    ]
 
 
 def fetch_covered_volumes(context: Context, services: Iterable[Service]) -> set[str]:

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
+from swarm.commands.common.backup_coverage import fetch_covered_volumes, fetch_volumes_with_policy, report_ended_backups
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import WaitOptions, wait_for_service
@@ -29,11 +29,9 @@ from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
 from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file
 from swarm.commands.stacks.stepwise import StepwiseDeploy
-from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
-from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListServices, ListTasks, RemoveService
@@ -247,7 +245,7 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     remaining = {
         view.service.spec.name: view.service for inventory in inventories.values() for view in inventory.services
     }
-    backed_up = _list_backed_up_volumes(context, list(remaining.values()))
+    backed_up = fetch_volumes_with_policy(context, remaining.values())
     covered = fetch_covered_volumes(context, remaining.values())
     wait = wait.start_timer()
     try:
@@ -278,15 +276,6 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
         )
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
-
-
-def _list_backed_up_volumes(context: Context, services: Sequence[Service]) -> list[str]:
-    """Return the names of the services' volumes that have a backup policy."""
-    names = {service.spec.name for service in services if find_local_volumes(service.spec)}
-    views = context.ask(ListVolumes()) if names else ()
-    return [
-        view.volume.name for view in views if view.volume.backup is not None and not names.isdisjoint(view.services)
-    ]
 
 
 def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 
-from swarm.commands.common.context import fail
+from swarm.commands.common.context import exit_on_error, fail
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services import services
 from swarm.commands.stacks import stack
@@ -143,3 +143,25 @@ def test_removal_names_the_volumes_whose_backups_end(
     remove(cluster, [name], wait)
     errors = capsys.readouterr().err
     assert "volume shop_b will no longer be backed up" in errors and "volume shop_a will" not in errors
+
+
+@frozen
+class VolumelessCluster(Cluster):
+    """A fake cluster whose leader is too old to list volumes once it has a service."""
+
+    def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
+        with exit_on_error():
+            return self.ask_or_raise(request, timeout_s)
+
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
+        if isinstance(request, ListVolumes) and self.services:
+            raise SwarmError(ErrorCode.INVALID, "unknown message 'control.list_volumes'")
+        return super().ask(request)
+
+
+def test_stack_is_removed_even_if_volumes_cannot_be_listed(tmp_path: Path) -> None:
+    cluster, file, wait = VolumelessCluster(""), tmp_path / "compose.yaml", WaitOptions(detach=True)
+    file.write_text("{services: {web: {image: x, volumes: ['data:/d']}}, volumes: {data: {}}}")
+    stack.deploy(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
+    stack.remove(cluster, ["shop"], wait)
+    assert not cluster.services
