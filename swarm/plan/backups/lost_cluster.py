@@ -27,6 +27,7 @@ from swarm.plan.backups.schedule import has_data
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.placement import list_slot_volumes
+from swarm.plan.volumes.slot_backups import inherit_backup_policy
 
 
 @frozen
@@ -117,10 +118,10 @@ def mark_volumes_lost(view: StoreView, options: RecoveryOptions, now: Instant) -
         else:
             is_mounted = volume.name in mounted or bool(find_consumer_services(view, volume.name))
             was_unused = not (is_mounted or has_data(volume) or volume.directories)
-            changes.append(Update(_mark_lost(volume, evolve(recovery, was_unused=was_unused))))
+            changes.append(Update(_mark_lost(view, volume, evolve(recovery, was_unused=was_unused), now)))
     for name in sorted(mounted):
         if view.volumes.get_by_name(name) is None:
-            changes.append(Create(_mark_lost(Volume(name, created_at=now), recovery)))
+            changes.append(Create(_mark_lost(view, Volume(name, created_at=now), recovery, now)))
     return tuple(changes)
 
 
@@ -133,12 +134,12 @@ def _iter_owned_volume_names(view: StoreView) -> Iterator[str]:
             yield from (volume.name for volume in volumes if not volume.is_external)
 
 
-def _mark_lost(volume: Volume, recovery: VolumeRecovery) -> Volume:
+def _mark_lost(view: StoreView, volume: Volume, recovery: VolumeRecovery, now: Instant) -> Volume:
     # The generation is kept in order to recognize the data on a former disk that rejoins. That data becomes the primary
     # again if the volume is still waiting, and is set aside if the volume has been restored.
     original = min(volume.homes, key=lambda primary: primary.is_extra, default=None)
     primary = VolumePrimary(NO_NODE, is_given_up=True, generation=None if original is None else original.generation)
-    return Volume(
+    lost = Volume(
         volume.name,
         (primary,),
         volume.created_at,
@@ -148,3 +149,5 @@ def _mark_lost(volume: Volume, recovery: VolumeRecovery) -> Volume:
         backup=volume.backup,
         recovery=recovery,
     )
+    # The volume of a slot that had not started yet is first listed here, so this is its only chance to inherit a policy.
+    return inherit_backup_policy(view, lost, now)

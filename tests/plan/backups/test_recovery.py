@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 from attrs import evolve
 from hypothesis import given, settings
@@ -416,3 +418,13 @@ def test_volume_whose_service_was_removed_is_still_lost():
     world.recover()
     world.sync()
     assert world.state() is NO_BACKUP
+
+
+def test_slot_that_had_not_started_inherits_the_policy_in_a_recovery():
+    world = RecoveryWorld(database("db", "data{{.Task.Slot}}"))
+    world.set_policy("data1")
+    world.scale(2, "db")
+    assert world.volume("data2") is None
+    world.recover()
+    assert world.volume("data2").backup == evolve(world.volume("data1").backup, since=ANY, keeps_before=ANY)
+    assert world.repository("data2").needs_sync
