@@ -25,7 +25,6 @@ from swarm.plan.alerts.webhooks import restore_webhooks
 from swarm.plan.backups.lost_cluster import (
     RecoveryOptions,
     distrust_catalog,
-    has_current_retention_rules,
     mark_volumes_lost,
     protect_existing_backups,
     reconnect_targets,
@@ -60,8 +59,7 @@ def restore_cluster_state(
         _apply_transaction(store, mark_restored_volumes_unverified(store))
     if catalog_changes := distrust_catalog(store, now):
         _apply_transaction(store, catalog_changes)
-    may_have_outdated_rules = recovery is None or not has_current_retention_rules(store, recovery)
-    if may_have_outdated_rules and (policy_changes := protect_existing_backups(store, now)):
+    if policy_changes := protect_existing_backups(store, recovery, now):
         _apply_transaction(store, policy_changes)
     # The release may have gone on after the backup was taken, and must not run its jobs a second time.
     for stack in list(store.stacks.all()):

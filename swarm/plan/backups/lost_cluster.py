@@ -23,6 +23,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationState
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import mark_interrupted
+from swarm.plan.backups.retention import protect_volume_backups
 from swarm.plan.backups.schedule import has_data
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.directories import is_unmanaged_volume
@@ -83,25 +84,27 @@ def distrust_catalog(view: StoreView, now: Instant) -> Transaction:
     return tuple(changes)
 
 
-def protect_existing_backups(view: StoreView, now: Instant) -> Transaction:
-    """Return the changes that exempt all existing backups from retention rules that may be outdated."""
-    targets = [evolve(it, keeps_before=max(now, it.keeps_before)) for it in view.backups.list_targets()]
-    volumes = [
-        evolve(volume, backup=evolve(volume.backup, keeps_before=max(now, volume.backup.keeps_before)))
-        for volume in view.volumes.all()
-        if volume.backup is not None
-    ]
-    return (*map(Update, targets), *map(Update, volumes))
-
-
-def has_current_retention_rules(view: StoreView, options: RecoveryOptions) -> bool:
-    """Return whether the recovered state is known to have the retention rules under which the backups were made.
-
-    Only the newest state in a target has them, and only if the state was saved there regularly. A read-only recovery
-    may be a rehearsal, so the original cluster may still change them.
+def protect_existing_backups(view: StoreView, options: RecoveryOptions | None, now: Instant) -> Transaction:
+    """Return the changes that exempt the existing backups from retention rules that may be outdated. `options` is None
+    for a restore from a file.
     """
-    target = view.backups.get_target(options.target)
-    return options.until == NEVER and not options.is_read_only and target is not None and bool(target.cluster_schedule)
+    changes: list[Change] = []
+    for target in view.backups.list_targets():
+        if options is None or not _has_current_retention_rules(target, options):
+            changes.append(Update(evolve(target, keeps_before=max(now, target.keeps_before))))
+            changes += protect_volume_backups(view, target.name, now)
+    return tuple(changes)
+
+
+def _has_current_retention_rules(target: BackupTarget, options: RecoveryOptions) -> bool:
+    """Return whether the recovered state is known to have the rules under which a target's backups were made.
+
+    Only the newest state in that same target has them, and only if the state was saved there regularly: the cluster may
+    have stopped writing to one target long before it stopped writing to another. A read-only recovery may be a
+    rehearsal, so the original cluster may still change the rules.
+    """
+    is_newest_state = target.name == options.target and options.until == NEVER
+    return is_newest_state and not options.is_read_only and bool(target.cluster_schedule)
 
 
 def mark_volumes_lost(view: StoreView, options: RecoveryOptions, now: Instant) -> Transaction:

@@ -123,6 +123,15 @@ def protect_shared_backups(view: StoreView, leaving: Collection[str], now: Insta
     )
 
 
+def protect_volume_backups(view: StoreView, target: str, now: Instant) -> Transaction:
+    """Return the changes that exempt the existing backups of all volumes in a target from their retention rules."""
+    return tuple(
+        Update(evolve(volume, backup=evolve(volume.backup, keeps_before=now)))
+        for volume in view.volumes.all()
+        if volume.backup is not None and volume.backup.target == target and volume.backup.keeps_before < now
+    )
+
+
 def _get_policy(view: StoreView, name: str) -> BackupPolicy | None:
     volume = view.volumes.get_by_name(name)
     return None if volume is None else volume.backup

@@ -103,3 +103,16 @@ def test_outdated_rule_does_not_expire_the_backups_of_the_cluster(options, sched
     target = evolve(world.store.backups.get_target("offsite"), is_read_only=False)
     repository = evolve(world.store.backups.get_repository("offsite/cluster"), needs_sync=False)
     assert select_snapshots_to_forget(world.store, target, repository, None, world.now) == expired
+
+
+def test_recovery_does_not_expire_the_backups_in_another_target():
+    # The recovery's target may have been retired long ago, so its newest state need not have the other target's rules.
+    world = make_planner_world(keep=Retention(last=1))
+    world.change_target(cluster_keep=Retention(last=1))
+    world.add_target("retired", cluster_schedule="H * * * *")
+    recovery = RecoveryOptions("retired", world.store.backups.get_target("retired").connection, keeps_workers=True)
+    restore_cluster_state(world.store, Node("manager", role=Role.MANAGER), world.now, recovery=recovery)
+    world.add_backup("00000001", 1.0)
+    world.add_backup("00000002", 2.0)
+    assert list_snapshots_to_forget(world) == ()
+    assert [it.keeps_before for it in map(world.store.backups.get_target, ["offsite", "retired"])] == [world.now, 0]
