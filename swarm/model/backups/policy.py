@@ -48,7 +48,7 @@ class BackupPolicy:
     since: Instant = NEVER
     """The time at which the target or the schedule was last changed. No backup was due before this time."""
     keeps_before: Instant = NEVER
-    """The time at which the volume got this target, or at which an older state of the cluster was restored. Earlier
-    backups do not expire, because they may have been made under a rule that kept more. `--keep` without `--backup`
-    resets this field.
+    """Backups from before this time do not expire, because they may have been made under a rule that kept more. It is
+    the time at which the volume got this target, the target was taken over from another cluster, an older state of the
+    cluster was restored, or another volume of the group lost its policy. `--keep` without `--backup` clears it.
     """

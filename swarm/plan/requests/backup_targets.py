@@ -37,6 +37,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.backups.due import find_prune_obstacle
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
+from swarm.plan.backups.retention import protect_volume_backups
 from swarm.plan.requests.backup_policies import (
     check_retention,
     check_schedule,
@@ -138,10 +139,12 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     except ValueError as error:
         raise SwarmError(ErrorCode.INVALID, str(error)) from None
     target = _apply_settings(evolve(old, connection=connection), request)
+    # The other cluster may have had longer rules, and its volumes share repositories with those of the same name here.
+    is_takeover = request.force and is_new_location(old, target)
     if request.cluster_keep is not None:
         target = evolve(target, keeps_before=NEVER)
-    elif request.force and is_new_location(old, target):
-        target = evolve(target, keeps_before=now)  # the other cluster may have had a longer rule
+    elif is_takeover:
+        target = evolve(target, keeps_before=now)
     if target == old:
         return old, ()
     if not is_new_location(old, target):
@@ -150,7 +153,8 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     # The catalog may be outdated: a new address may hold other snapshots, and another cluster may have written to a
     # target that was read-only.
     stale = [it for it in list_target_repositories(view, target.name) if not it.needs_sync]
-    return target, (Update(target), *[Update(evolve(it, needs_sync=True)) for it in stale])
+    cutoffs = protect_volume_backups(view, target.name, now) if is_takeover else ()
+    return target, (Update(target), *[Update(evolve(it, needs_sync=True)) for it in stale], *cutoffs)
 
 
 def is_new_location(old: BackupTarget, new: BackupTarget) -> bool:

@@ -15,8 +15,9 @@ from swarm.plan.backups.due import select_snapshots_to_forget
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.requests.backup_policies import set_backup_policy
+from swarm.plan.requests.backup_targets import update_target
 from swarm.plan.restore import restore_cluster_state
-from swarm.wire.messages.backups import SetBackupPolicy
+from swarm.wire.messages.backups import SetBackupPolicy, UpdateBackupTarget
 from tests.plan.backups.planner_world import DAY_S, make_planner_world
 from tests.plan.volumes.world import database
 
@@ -116,3 +117,17 @@ def test_recovery_does_not_expire_the_backups_in_another_target():
     world.add_backup("00000002", 2.0)
     assert list_snapshots_to_forget(world) == ()
     assert [it.keeps_before for it in map(world.store.backups.get_target, ["offsite", "retired"])] == [world.now, 0]
+
+
+def request_target(world, **fields):
+    world.commit(*update_target(world.store, UpdateBackupTarget("offsite", **fields), world.now)[1])
+
+
+@pytest.mark.parametrize(("force", "expired"), [(True, ()), (False, ("00000001",))])
+def test_takeover_of_a_location_keeps_the_other_clusters_backups_of_volumes(force, expired):
+    world = make_planner_world(keep=Retention(last=1))
+    request_target(world, url="/mnt/other", force=force)
+    # The sync finds the backups of the other cluster's volume of the same name.
+    world.add_backup("00000001", 1.0)
+    world.add_backup("00000002", 2.0)
+    assert list_snapshots_to_forget(world) == expired
