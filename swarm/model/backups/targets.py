@@ -83,6 +83,10 @@ class BackupTarget:
     is the time at which the target was added or taken over, or at which an older state of the cluster was restored.
     Setting `--cluster-keep` clears it.
     """
+    may_have_other_writer: bool = False
+    """Whether the target has been read-only since `swarm recover --read-only`. The original cluster may still be making
+    backups under other rules, so making the target writable counts as a takeover.
+    """
 
     @property
     def id(self) -> str:

@@ -54,7 +54,9 @@ def reconnect_targets(view: StoreView, options: RecoveryOptions) -> Transaction:
 
     def update(target: BackupTarget) -> Update:
         connection = options.connection if target.name == options.target else target.connection
-        return Update(evolve(target, connection=connection, is_read_only=target.is_read_only or options.is_read_only))
+        if options.is_read_only:
+            target = evolve(target, is_read_only=True, may_have_other_writer=True)
+        return Update(evolve(target, connection=connection))
 
     return tuple(map(update, view.backups.list_targets()))
 

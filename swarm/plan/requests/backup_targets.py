@@ -140,7 +140,9 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
         raise SwarmError(ErrorCode.INVALID, str(error)) from None
     target = _apply_settings(evolve(old, connection=connection), request)
     # The other cluster may have had longer rules, and its volumes share repositories with those of the same name here.
-    is_takeover = request.force and is_new_location(old, target)
+    is_takeover = (request.force or old.may_have_other_writer) and is_new_location(old, target)
+    if not target.is_read_only:
+        target = evolve(target, may_have_other_writer=False)
     if request.cluster_keep is not None:
         target = evolve(target, keeps_before=NEVER)
     elif is_takeover:

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.policy import KEEP_ALL, Retention
-from swarm.model.backups.targets import build_volume_repository_path
+from swarm.model.backups.targets import TargetConnection, build_volume_repository_path
 from swarm.model.objects import Node
 from swarm.model.specs import Mount, Replicated
 from swarm.model.states import Role
@@ -131,3 +131,25 @@ def test_takeover_of_a_location_keeps_the_other_clusters_backups_of_volumes(forc
     world.add_backup("00000001", 1.0)
     world.add_backup("00000002", 2.0)
     assert list_snapshots_to_forget(world) == expired
+
+
+def test_backups_made_during_a_rehearsal_do_not_expire_when_it_starts_writing():
+    world = make_planner_world(keep=Retention(last=1))
+    world.change_target(connection=TargetConnection("/mnt/backups"))
+    recovery = RecoveryOptions("offsite", TargetConnection("/mnt/backups"), is_read_only=True, keeps_workers=True)
+    restore_cluster_state(world.store, Node("manager", role=Role.MANAGER), world.now, recovery=recovery)
+    world.silent.add("manager")
+
+    def add_backups_and_resume(*snapshots):
+        for snapshot in snapshots:
+            world.add_backup(snapshot, world.now)
+            world.pass_time(1)
+        request_target(world, is_read_only=False)
+
+    # The original cluster makes these backups, possibly under a longer rule.
+    add_backups_and_resume("00000001", "00000002")
+    assert (list_snapshots_to_forget(world), world.store.backups.get_target("offsite").keeps_before) == ((), world.now)
+    # A later pause does not exempt the cluster's own backups.
+    request_target(world, is_read_only=True)
+    add_backups_and_resume("00000003", "00000004")
+    assert list_snapshots_to_forget(world) == ("00000003",)
