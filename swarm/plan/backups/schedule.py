@@ -122,12 +122,6 @@ def find_cluster_overdue_time(view: StoreView, target: BackupTarget, *, now: Ins
     return _add_grace_period(view, build_repository_id(target.name, CLUSTER_REPOSITORY), due_at)
 
 
-def is_group_overdue(view: StoreView, group: BackupGroup, now: Instant) -> bool:
-    """Return whether a scheduled backup of the group is missing, and its grace period has ended."""
-    overdue_at = find_group_overdue_time(view, group)
-    return overdue_at is not None and now >= overdue_at
-
-
 def has_data(volume: Volume) -> bool:
     """Return whether a task has used the volume, so that there is something to back up."""
     return bool(volume.homes) and not is_awaiting_first_use(volume.homes[0])

@@ -41,9 +41,9 @@ def test_backup_is_overdue_an_hour_after_its_time_unless_its_first_attempt_is_ru
     due_at = schedule.find_group_due_time(world.store, group)
     assert schedule.find_group_overdue_time(world.store, group) == due_at + HOUR_S
     world.pass_time(due_at + 2 * HOUR_S - world.now)
-    assert not schedule.is_group_overdue(world.store, group, world.now)
+    assert schedule.find_group_overdue_time(world.store, group) > world.now
     world.fail(world.find_running().id)
-    assert schedule.is_group_overdue(world.store, group, world.now)
+    assert schedule.find_group_overdue_time(world.store, group) == due_at + HOUR_S
     world.work_for(HOUR_S)
     assert schedule.find_group_overdue_time(world.store, group) == due_at + DAY_S + HOUR_S
 
