@@ -1,7 +1,8 @@
 """Passes a backup policy on to the volume of a slot that scaling has added. Pure.
 
 A deploy sets policies only on the volumes of the slots that it knows. A new volume inherits in the transaction that first
-lists it, and never afterwards, so an operator can still turn off the backups of one slot.
+lists it, and never afterward, so an operator can still turn off the backups of one slot. A volume that an operator or a
+deploy creates explicitly does not inherit.
 """
 
 from __future__ import annotations
