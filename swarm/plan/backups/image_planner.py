@@ -22,6 +22,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.backups.images import find_image_backups, find_needed_images, find_target_images
 from swarm.plan.backups.operations import queue_operation
+from swarm.plan.backups.schedule import is_misdated
 from swarm.plan.base import Plan
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 
@@ -185,6 +186,7 @@ class _PlanningStep:
 
     def _is_due(self, attempts: Collection[BackupOperation]) -> bool:
         """Return whether the delay after the last of these finished attempts has passed. If not, request a wakeup."""
+        attempts = [attempt for attempt in attempts if not is_misdated(attempt.finished_at, self._now)]
         last = max(attempts, key=lambda attempt: attempt.finished_at, default=None)
         due_at = NEVER
         if last is not None:

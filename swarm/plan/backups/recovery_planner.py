@@ -27,7 +27,7 @@ from swarm.model.objects import Volume
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.recovery_state import is_volume_recovering
 from swarm.plan.backups.restores import cancel_restore, choose_restore_node, list_unfinished_restores, queue_restore
-from swarm.plan.backups.schedule import find_newest_backup
+from swarm.plan.backups.schedule import find_newest_backup, is_misdated
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_volume_group
@@ -170,7 +170,7 @@ def _plan_next_restore(
     if not backups:
         return _GroupPlan(recoveries)
     found = {name: evolve(missing[name], backup_at=backup.at) for name, backup in backups.items()}
-    retry_at = max(_compute_retry_time(recovery) for recovery in found.values())
+    retry_at = max(_compute_retry_time(recovery, now) for recovery in found.values())
     if now < retry_at:
         return _GroupPlan(recoveries | found, wake_at=retry_at)
 
@@ -195,9 +195,9 @@ def _set_state(
     return {name: evolve(recovery, state=state, reason=reason) for name, recovery in recoveries.items()}
 
 
-def _compute_retry_time(recovery: VolumeRecovery) -> Instant:
+def _compute_retry_time(recovery: VolumeRecovery, now: Instant) -> Instant:
     failure = recovery.failure
-    if failure is None:
+    if failure is None or is_misdated(failure.at, now):
         return NEVER
     return Instant(failure.at + compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failure.count))
 

@@ -21,7 +21,7 @@ from swarm.plan.backups.images import (
     format_images_tag,
     parse_images_tag,
 )
-from swarm.plan.backups.operations import list_unfinished_operations
+from swarm.plan.backups.operations import fail_operation, list_unfinished_operations
 from swarm.plan.backups.recovery_status import build_recovery_status
 from swarm.plan.images.holders import is_image_lost
 from swarm.plan.images.needs import extract_digest
@@ -188,3 +188,15 @@ def test_exactly_one_backup_of_each_needed_image_is_kept(stored, cluster_backups
         world.add_backup(str(number), float(number), path="images", images=(f"sha256:{version}",))
     kept = [version for number, version in enumerate(stored) if str(number) not in world.expired()]
     assert sorted(kept) == sorted({1}.union(*cluster_backups) & set(stored))
+
+
+def test_failure_that_is_dated_in_the_future_does_not_delay_the_retry():
+    world = ImageWorld()
+    world.end()
+    world.remove_node("w1")
+    world.run()
+    (restore,) = list_unfinished_operations(world.store)
+    world.commit(*fail_operation(world.store, restore, "the clock is wrong", world.now + 365 * 86400))
+    assert world.queued() == [(RESTORE, "1", "w2")]
+    world.end("Access Denied")
+    assert world.queued() == [], "a later failure must still be followed by a delay"

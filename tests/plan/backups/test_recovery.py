@@ -20,7 +20,7 @@ from swarm.model.objects import Node, Task, Volume
 from swarm.model.specs import Global, Mount, Placement, Replicated
 from swarm.model.states import Role, TaskState
 from swarm.plan.backups.lost_cluster import RecoveryOptions
-from swarm.plan.backups.operations import list_unfinished_operations
+from swarm.plan.backups.operations import fail_operation, list_unfinished_operations
 from swarm.plan.backups.recovery_planner import RETRY_DELAY_S, RecoveryPlanner
 from swarm.plan.backups.recovery_state import is_repository_recovering
 from swarm.plan.backups.recovery_status import build_recovery_status
@@ -428,3 +428,13 @@ def test_slot_that_had_not_started_inherits_the_policy_in_a_recovery():
     world.recover()
     assert world.volume("data2").backup == evolve(world.volume("data1").backup, since=ANY, keeps_before=ANY)
     assert world.repository("data2").needs_sync
+
+
+def test_failure_that_is_dated_in_the_future_does_not_delay_the_retry():
+    world = RecoveryWorld()
+    world.add_backup("only", 100.0)
+    world.recover()
+    world.sync()
+    world.commit(*fail_operation(world.store, world.restores()[0], "the clock is wrong", world.now + 365 * 86400))
+    world.pass_time(RETRY_DELAY_S)
+    assert world.restores()
