@@ -245,6 +245,8 @@ def _print_items(context: Context, items: Sequence[RecoveryItem]) -> None:
 
 
 def _print_next_steps(items: Sequence[RecoveryItem], flags: RecoverFlags) -> None:
+    for warning in filter(None, [item.warning for item in items]):
+        output.note(f"warning: {warning}")
     lacking = {item.kind for item in items if item.state is RecoveryState.NO_BACKUP}
     if "volume" in lacking:
         output.note(

@@ -76,6 +76,8 @@ class RecoveryItem:
     """The hostname of a node that has the data."""
     reason: str = ""
     """The reason why the recovery makes no progress, or an empty string."""
+    warning: str = ""
+    """The reason why a restored volume may not be safe to use, or an empty string."""
 
 
 @frozen

@@ -7,7 +7,7 @@ from attrs import evolve
 from swarm.model.backups.operations import OperationPhase
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
 from swarm.model.backups.targets import IMAGES_REPOSITORY
-from swarm.model.ids import NEVER
+from swarm.model.ids import NEVER, Instant
 from swarm.model.image import format_image_name
 from swarm.model.objects import Volume
 from swarm.model.store.node_names import format_node_name
@@ -40,8 +40,36 @@ def _list_volume_items(view: StoreView) -> list[RecoveryItem]:
             # A group has one restore at a time, so a volume without a restore is held up by the obstacle of another.
             if not reason and recovery.state is RecoveryState.RESTORING and not recovery.operation:
                 reason = _describe_group_obstacle(view, volume)
-            items.append(RecoveryItem("volume", volume.name, recovery.state, recovery.backup_at, node, reason))
+            warning = _warn_about_mixed_times(view, volume.name)
+            items.append(RecoveryItem("volume", volume.name, recovery.state, recovery.backup_at, node, reason, warning))
     return items
+
+
+def _warn_about_mixed_times(view: StoreView, name: str) -> str:
+    """Return a warning if the volume's backup also holds a volume that was restored from a newer backup.
+
+    This happens if the group was split after that backup. Neither choice is always right: the newer backup may have
+    writes that matter, and only the older one is consistent.
+    """
+    restored_at = _find_restored_time(view, name)
+    if restored_at == NEVER:
+        return ""
+    for repository in view.backups.list_volume_repositories(name):
+        newer = [other for other in repository.volumes if _find_restored_time(view, other) > restored_at]
+        for backup in view.backups.list_backups(repository.id) if newer else ():
+            if backup.at == restored_at:
+                return (
+                    f"volume {name} was restored from an older backup than {', '.join(newer)}; if they must be "
+                    f"consistent, run `swarm volume restore {name} --backup {backup.snapshot}` before you use them"
+                )
+    return ""
+
+
+def _find_restored_time(view: StoreView, name: str) -> Instant:
+    """Return the time of the backup from which the recovery has restored the volume, or NEVER."""
+    volume = view.volumes.get_by_name(name)
+    recovery = None if volume is None else volume.recovery
+    return recovery.backup_at if recovery is not None and recovery.state is RecoveryState.RESTORED else NEVER
 
 
 def _find_obstacle(view: StoreView, volume: Volume) -> str:

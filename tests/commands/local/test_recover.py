@@ -108,6 +108,11 @@ def test_report_lists_backup_times_and_what_has_no_backup(tmp_path: Path, monkey
     assert "swarm volume promote NAME NODE --empty" in result.stderr
 
 
+def test_warnings_of_restored_volumes_are_printed(tmp_path: Path, monkeypatch) -> None:
+    item = RecoveryItem("volume", "wal", RecoveryState.RESTORED, warning="it is older than pgdata")
+    assert "warning: it is older than pgdata" in resume_with(tmp_path, monkeypatch, RecoveryStatus((item,))).stderr
+
+
 def test_command_stops_waiting_for_a_node_and_stays_resumable(tmp_path: Path, monkeypatch) -> None:
     waiting = RecoveryItem("volume", "gpu", RecoveryState.WAITING_FOR_NODE, reason="no node can take volume gpu")
     result = resume_with(tmp_path, monkeypatch, RecoveryStatus((RESTORED, waiting)))

@@ -115,6 +115,20 @@ def test_newest_backup_is_restored_after_the_sync_and_only_then_the_task_starts(
     assert not is_repository_recovering(world.store, world.repository())
 
 
+@pytest.mark.parametrize(("alone_at", "is_mixed"), [(50.0, False), (200.0, True)])
+def test_volumes_that_come_back_from_different_times_get_a_warning(alone_at, is_mixed):
+    world = RecoveryWorld(with_mounts("data", "wal"))
+    world.add_backup("both", 100.0, "data", "wal")
+    world.add_backup("alone", alone_at, "data")
+    world.recover()
+    world.sync()
+    while world.restores():
+        world.complete_restore()
+    data, wal = build_recovery_status(world.store).items
+    assert (data.state, wal.state, data.warning) == (RESTORED, RESTORED, "")
+    assert ("swarm volume restore wal --backup both" in wal.warning) == is_mixed
+
+
 def test_time_limit_selects_an_earlier_backup_and_read_only_covers_all_targets():
     world = RecoveryWorld()
     world.add_target("second")
