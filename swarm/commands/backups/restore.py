@@ -67,7 +67,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
         context.show(view, [destination], lambda: output.note(f"the restore is queued; {hint}"))
         return
     try:
-        _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE)
+        _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, is_new=bool(options.new_name))
     except KeyboardInterrupt:
         exit_after_interrupt(f"the restore of {name} continues", hint)
     view = context.ask(InspectRestore(view.operation.id))
@@ -133,14 +133,21 @@ def _cancel_download(context: Context, name: str, operation_id: str) -> None:
     output.note("the restore is canceled, and the node deletes the download")
 
 
-def _follow_restore(context: Context, name: str, operation_id: str, wait: WaitOptions, goal: OperationPhase) -> None:
-    """Show the restore's progress until it has reached `goal`. Exit if it fails, is stuck or times out."""
+def _follow_restore(
+    context: Context, name: str, operation_id: str, wait: WaitOptions, goal: OperationPhase, *, is_new: bool = False
+) -> None:
+    """Show the restore's progress until it has reached `goal`. Exit if it fails, is stuck or times out.
+
+    `is_new` is true for a restore into new volumes, whose swap stops no task and replaces no data.
+    """
     display, text = ProgressDisplay(wait.quiet), "no status yet"
     operation: BackupOperation | None = None
     try:
         try:
             for status in iter_progress(context, FollowBackupOperation(operation_id), wait, display):
                 operation, text = status.operation, format_operation_progress(status)
+                if is_new and operation.phase is OperationPhase.SWAPPING:
+                    text = "creating the new volume"
                 display.show(f"restore of {name}: {text}")
                 if operation.phase is goal or operation.is_finished or operation.error:
                     break

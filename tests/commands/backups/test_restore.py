@@ -97,6 +97,13 @@ def test_restore_downloads_then_asks_then_swaps(monkeypatch: pytest.MonkeyPatch,
     ]
 
 
+def test_restore_into_a_new_volume_does_not_claim_to_stop_tasks(capsys: Capture) -> None:
+    leader = make_leader(RUNNING, make_status(OperationPhase.SWAPPING), DONE, is_confirmed=True)
+    assert run(leader, RestoreOptions(new_name="check")) == 0
+    err = capsys.readouterr().err
+    assert "creating the new volume" in err and "stopping" not in err and "replacing" not in err
+
+
 @pytest.mark.parametrize(
     ("last", "reply"),
     [(DOWNLOADED, False), (DOWNLOADED, typer.Abort()), (KeyboardInterrupt(), True), (TimeoutError(), True)],
