@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import NEVER, IdGenerator, Instant
+from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Revision, Volume, VolumePrimary
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import ReplicatedJob
@@ -117,7 +117,7 @@ def move_volume(view: StoreView, name: str, target_node: str, now: Instant, ids:
 
 
 def remove_volumes(
-    view: StoreView, names: Iterable[str], force: bool = False, *, now: Instant = NEVER
+    view: StoreView, names: Iterable[str], force: bool = False, *, now: Instant
 ) -> tuple[tuple[VolumeView, ...], Transaction]:
     """Return the volumes and the transaction that removes them. Raises PRECONDITION if a service uses any of them.
 

@@ -56,6 +56,6 @@ def test_slot_that_is_added_by_scaling_inherits_the_policy_of_its_mount():
     scale(2)
     assert world.volume("a2").backup is None
     scale(1)
-    world.apply(remove_volumes(world.store, ["a2", "b2"])[1])
+    world.apply(remove_volumes(world.store, ["a2", "b2"], now=world.now)[1])
     scale(2)
     assert world.volume("a2").backup.keep == KEEP_ALL

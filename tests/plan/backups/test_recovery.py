@@ -317,7 +317,7 @@ def test_removing_a_volume_cancels_its_download():
     world.sync()
     world.remove("db")
     world.pass_time(60)
-    world.apply(remove_volumes(world.store, ["data"])[1])
+    world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
     world.create(database())
     world.pass_time(60)
     assert (world.where(), world.restores()) == (["n1"], []), "the download would replace the new service's data"

@@ -194,7 +194,7 @@ def test_removed_volume_is_restored():
     world = RestoreWorld()
     world.remove("db")
     world.pass_time(60)
-    world.apply(remove_volumes(world.store, ["data"])[1])
+    world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
     id = world.request(node="w2", is_confirmed=True)
     assert world.preview(id) == SwapPreview("w2", (ReplacedVolume("data"),))
     assert world.download(id).phase is DONE

@@ -279,7 +279,7 @@ def test_removed_volume_loses_its_policy_and_keeps_the_backups_of_all_its_groups
     world.request_policy(TARGET, name="shop_db", may_create=True)
     world.add_backup("aaaa", 1.0, "shop_db")
     world.add_backup("bbbb", 2.0, "blog_db", "shop_db")
-    world.apply(remove_volumes(world.store, ["shop_db"])[1])
+    world.apply(remove_volumes(world.store, ["shop_db"], now=world.now)[1])
     assert backup_views.list_target_volumes(world.store, TARGET) == []
     for user, expected in ((None, ["bbbb", "aaaa"]), (ANNA, ["aaaa"])):
         assert [it.backup.snapshot for it in backup_views.list_volume_backups(world.store, "shop_db", user)] == expected

@@ -74,9 +74,9 @@ def test_view_hides_the_plugin_context() -> None:
 
 def test_removal_waits_for_the_plugin_unless_forced() -> None:
     world = make_world()
-    world.apply(remove_volumes(world.store, ["data"])[1])
+    world.apply(remove_volumes(world.store, ["data"], now=NOW)[1])
     assert csi_volumes.find_csi_volume(world.store, "data").step is CsiVolumePhase.DELETING
-    world.apply(remove_volumes(world.store, ["data"], force=True)[1])
+    world.apply(remove_volumes(world.store, ["data"], force=True, now=NOW)[1])
     assert world.store.volumes.of_drivers.get_by_name("data") is None
 
 

@@ -80,13 +80,13 @@ def test_volume_can_be_removed_once_no_service_uses_it() -> None:
     world = database()
     world.apply((Create(Volume("pgdata", (VolumePrimary(_id(world, "w1"), "w1"),), NOW)),))
     with pytest.raises(SwarmError, match="volume pgdata is used by web"):
-        remove_volumes(world.store, ["pgdata"])
+        remove_volumes(world.store, ["pgdata"], now=NOW)
     with pytest.raises(SwarmError, match="there is no volume 'else'"):
-        remove_volumes(world.store, ["else"])
+        remove_volumes(world.store, ["else"], now=NOW)
     service = world.store.get_service_by_name("web")
     assert service is not None
     world.apply((Delete(Kind.SERVICE, service.id),))
-    removed, group = remove_volumes(world.store, ["pgdata", "pgdata"])
+    removed, group = remove_volumes(world.store, ["pgdata", "pgdata"], now=NOW)
     assert [one.volume.name for one in removed] == ["pgdata"]
     world.apply(group)
     assert list_volume_views(world.store) == ()
