@@ -3,7 +3,8 @@
 Each step applies the first of these rules that matches. Committing the step triggers the next one:
 
 1. End an operation that can no longer succeed.
-2. Start a queued operation, unless one is running. Restores and requested operations go first.
+2. Start a queued operation, unless one is running. Restores and requested operations go first, but a prune waits for
+   the removal of expired backups.
 3. Queue the maintenance or the backup that is due.
 4. Delete the records that are no longer needed.
 
@@ -169,6 +170,10 @@ class RepositoryStep:
             is_deferred = is_backup_pending and operation.kind in MAINTENANCE_KINDS - {OperationKind.SYNC}
             if self._running or is_deferred:
                 continue
+            if operation.kind is OperationKind.PRUNE and (kind := self._find_prune_prerequisite(target, repository)):
+                if not self._has_unfinished(frozenset([kind])):
+                    return self._queue(kind, repository.volumes)
+                continue
             node_id = readiness.node_id if isinstance(readiness, Ready) else readiness.replica.node_id
             if not self._claim_job(operation, node_id):
                 continue
@@ -176,6 +181,17 @@ class RepositoryStep:
                 return start_backup_round(operation, readiness, self._ids.new(), self._now)
             return self._start(target, repository, operation, readiness)
         return ()
+
+    def _find_prune_prerequisite(self, target: BackupTarget, repository: BackupRepository) -> OperationKind | None:
+        """Return the maintenance that is due and must run before a prune, or None.
+
+        A prune frees only the data of snapshots that a FORGET has removed, and a FORGET needs a synchronized catalog.
+        An operation that has failed does not hold up the prune while it waits for its retry.
+        """
+        times = due.find_maintenance_times(self._view, target, repository, self._group, self._now)
+        return next(
+            (kind for kind in (OperationKind.SYNC, OperationKind.FORGET) if self._is_due(times.get(kind))), None
+        )
 
     def _claim_job(self, operation: BackupOperation, node_id: NodeId) -> bool:
         """Count the operation among the node's jobs and return True, or return False if the node is at its limit."""

@@ -424,6 +424,19 @@ def test_check_schedule_prunes_and_checks(keep, is_read_only, expected):
     assert world.work_for(7 * DAY_S) == expected
 
 
+@pytest.mark.parametrize(
+    ("needs_sync", "failing", "expected"),
+    [(False, [], [FORGET, PRUNE]), (True, [], [SYNC, FORGET, PRUNE]), (False, [FORGET], [FORGET, SYNC, PRUNE])],
+)
+def test_requested_prune_runs_after_the_expired_backups_are_removed(needs_sync, failing, expected):
+    world = make_planner_world(keep=Retention(last=1))
+    world.add_backup("00000001", 1.0)
+    world.add_backup("00000002", 2.0)
+    world.commit(Update(evolve(world.repository(), needs_sync=needs_sync)))
+    world.queue(PRUNE)
+    assert world.drain(failing) == expected
+
+
 def test_repository_that_fails_its_check_is_not_pruned():
     world = make_planner_world()
     world.add_backup("00000001", 1.0)
