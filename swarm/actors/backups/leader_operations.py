@@ -68,7 +68,13 @@ async def _run(
         case OperationKind.FORGET:
             await restic.forget(access, operation.expired_snapshots)
         case OperationKind.PRUNE:
-            await restic.prune(access)
+            try:
+                await restic.prune(access)
+            except ResticError as error:
+                # The first backup may have failed before it created the repository, which leaves nothing to prune.
+                has_backups = manager.view().backups.find_latest_backup(operation.repository) is not None
+                if has_backups or error.kind is not ResticErrorKind.NO_REPOSITORY:
+                    raise
         case OperationKind.CHECK:
             await restic.check(access, CHECK_SAMPLE_PERCENT)
         case kind:

@@ -175,6 +175,19 @@ async def test_missing_repository_empties_the_catalog_unless_the_whole_target_is
     assert bool(list_snapshots(world)) is bool(world.operation(id).error) is is_target_empty
 
 
+@pytest.mark.parametrize("has_backup", [False, True])
+async def test_prune_of_a_missing_repository_fails_only_if_it_should_have_backups(has_backup, autojump_clock):
+    world, host = make_planner_world(), ResticHost()
+    if has_backup:
+        world.add_backup("0000000a", world.now)
+    world.queue(OperationKind.SYNC)
+    world.drain()
+    id = world.queue(OperationKind.PRUNE)
+    world.run()
+    await run_on_leader(world, host)
+    assert world.operation(id).phase is (OperationPhase.FAILED if has_backup else OperationPhase.DONE)
+
+
 async def test_missing_restic_is_reported_with_the_leaders_name(autojump_clock):
     world, id = start(OperationKind.CHECK)
     await run_on_leader(world, ResticHost(is_installed=False))
