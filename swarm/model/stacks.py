@@ -20,6 +20,9 @@ from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.replicas import FailoverPolicy
 
+BACKUP_STEP_KIND = "backup-policy"
+"""The `ReleaseStep.kind` of a change to a volume's backup policy."""
+
 
 # --- declarations --------------------------------------------------------------------------------------------------
 @frozen

@@ -11,6 +11,7 @@ from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import BackupRepository, OperationFailure
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.ids import NEVER, Instant
+from swarm.model.stacks import BACKUP_STEP_KIND
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.backups.images import find_expired_image_backups
@@ -136,7 +137,21 @@ def select_snapshots_to_forget(
         rules = _list_retention_rules(target, repository, group)
         keeps_before = target.keeps_before if group is None else group.keeps_before
         expired = list_expired_backups(view, repository.id, rules, now, keeps_before)
+        # A release changes one policy at a time. In between, the group's rules may keep less than both the old and the
+        # new ones do.
+        if expired and group is not None and _has_pending_policy_step(view, group):
+            return ()
     return tuple([backup.snapshot for backup in expired[-FORGET_SNAPSHOTS_MAX:]])
+
+
+def _has_pending_policy_step(view: StoreView, group: BackupGroup) -> bool:
+    """Return whether a running release has yet to change the backup policy of one of the group's volumes."""
+    return any(
+        step.kind == BACKUP_STEP_KIND and step.name in group.names and index not in stack.applied
+        for stack in view.stacks.all()
+        if (release := view.stacks.get_running_release(stack.name)) is not None
+        for index, step in enumerate(release.steps)
+    )
 
 
 def _list_retention_rules(

@@ -17,6 +17,7 @@ from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.stacks import BACKUP_STEP_KIND, Release
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups
@@ -90,6 +91,10 @@ class BackupsPlanner:
         if kind is Kind.VOLUME:
             regroups = (GROUPS_KEY,) if event.alters(Volume, _get_grouping_fields) else ()
             return (*regroups, *memory.repositories_by_volume.get(changed.id, ()), *memory.busy)
+        if isinstance(changed, Release) and (event.after is None or not changed.is_running):
+            # Retention is suspended while a release has yet to change a policy, and a failed release never does.
+            names = [step.name for step in changed.changes if step.kind == BACKUP_STEP_KIND]
+            return [id for name in names for id in memory.repositories_by_volume.get(name, ())]
         if kind is Kind.SERVICE:
             return (GROUPS_KEY,) if memory.repositories_by_volume and event.alters(Service, _get_spec) else ()
         return memory.busy if kind is Kind.NODE and memory.busy and event.alters(Node, _get_node_fields) else ()

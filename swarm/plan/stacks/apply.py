@@ -20,7 +20,15 @@ from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
-from swarm.model.stacks import Release, ReleasePhase, ReleaseStep, StackDeclaration, StackFile, StepVerb
+from swarm.model.stacks import (
+    BACKUP_STEP_KIND,
+    Release,
+    ReleasePhase,
+    ReleaseStep,
+    StackDeclaration,
+    StackFile,
+    StepVerb,
+)
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
@@ -41,7 +49,6 @@ from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
 from swarm.plan.services.revise import revise_service
 from swarm.plan.stacks.access_rules import find_lost_operator_rules, iter_rule_followers
-from swarm.plan.stacks.declarations import BACKUP_STEP_KIND
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
 from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.ids import Instant, ServiceId, Slot
 from swarm.model.specs import ContainerSpec, Replicated, ServiceSpec
-from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVerb, VolumeBackup
+from swarm.model.stacks import BACKUP_STEP_KIND, ReleaseStep, StackDeclaration, StepStage, StepVerb, VolumeBackup
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
     expand_volume_names,
@@ -25,7 +25,7 @@ from swarm.plan.backups.groups import describe_ended_backups, list_backup_groups
 from swarm.plan.backups.retention import format_retention, list_expired_backups
 from swarm.plan.formatting import format_list, pluralize
 from swarm.plan.slices import Slices
-from swarm.plan.stacks.declarations import BACKUP_STEP_KIND, STACK_OBJECTS_MAX
+from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX
 from swarm.plan.stacks.inventory import Inventory
 
 

@@ -10,7 +10,7 @@ from swarm.model.codec.plain import dumps
 from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import LATEST_FILE_NUMBER, Labels
-from swarm.model.stacks import StackDeclaration
+from swarm.model.stacks import BACKUP_STEP_KIND, StackDeclaration
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 
@@ -18,8 +18,6 @@ STACK_OBJECTS_MAX = 2_000
 """The maximum number of objects in a declaration. The steps of a release and of its rollback must fit in one Raft entry."""
 STACK_BYTES_MAX = 32 * 1024 * 1024
 """The maximum encoded size of a declaration, including the content of its secrets and configs."""
-BACKUP_STEP_KIND = "backup-policy"
-"""The `ReleaseStep.kind` of a change to a volume's backup policy."""
 
 
 def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaration]:

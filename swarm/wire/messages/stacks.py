@@ -10,8 +10,7 @@ from typing import Any
 from attrs import asdict, frozen
 
 from swarm.model.objects import Service
-from swarm.model.stacks import FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
-from swarm.plan.stacks.declarations import BACKUP_STEP_KIND
+from swarm.model.stacks import BACKUP_STEP_KIND, FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
 from swarm.plan.stacks.reports import DeployResult as DeployResult
 from swarm.plan.stacks.reports import ReleaseProgress as ReleaseProgress
 from swarm.plan.stacks.reports import StackProblem as StackProblem

@@ -16,6 +16,10 @@ from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Task
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration, StackPart, VolumeBackup
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.model.versions import BACKUPS_VERSION, compute_message_version, compute_transaction_version
+from swarm.plan.backups.due import select_snapshots_to_forget
+from swarm.plan.backups.groups import list_backup_groups
+from swarm.plan.backups.planner import BackupsPlanner
+from swarm.plan.base import Planner
 from swarm.plan.stacks.declarations import batch_declaration, join_fragments
 from swarm.plan.stacks.history import delete_stack
 from swarm.plan.stacks.reports import DeployResult
@@ -36,16 +40,19 @@ def database(
 
 
 class PolicyWorld(StackWorld):
-    def __init__(self) -> None:
-        super().__init__()
-        self.commit(*(Create(BackupTarget(name, TargetConnection("/b"), "pw")) for name in ("offsite", "nas")))
+    def __init__(self, *more: Planner[Any]) -> None:
+        super().__init__(*more)
+        for name in ("offsite", "nas"):
+            self.commit(
+                Create(BackupTarget(name, TargetConnection("/b"), "pw", cluster_schedule="", check_schedule=""))
+            )
 
     def policy(self, name: str = "shop_data") -> BackupPolicy | None:
         volume = self.store.volumes.get_by_name(name)
         return None if volume is None else volume.backup
 
-    def add_daily_backups(self, count: int) -> None:
-        repository = BackupRepository("offsite", build_volume_repository_path(["shop_data"]), ("shop_data",))
+    def add_daily_backups(self, count: int, volumes: tuple[str, ...] = ("shop_data",)) -> None:
+        repository = BackupRepository("offsite", build_volume_repository_path(volumes), volumes)
         backups = [Backup(repository.id, f"b{day}", Instant(self.now - day * 86400)) for day in range(count)]
         self.commit(*map(Create, [repository, *backups]))
 
@@ -170,3 +177,38 @@ def test_template_covers_the_first_slot_of_a_service_without_replicas() -> None:
     world, template = PolicyWorld(), "shop_d{{.Task.Slot}}"
     world.ship(database(evolve(DAILY, name=template), volumes=template, replicas=0))
     assert world.policy("shop_d1") is not None
+
+
+def test_no_backup_expires_while_a_release_moves_the_longer_rule_to_another_volume() -> None:
+    world, names = PolicyWorld(BackupsPlanner()), ("shop_a", "shop_b")
+
+    def keep_a_week_on(longest: str, days: int = 2) -> StackDeclaration:
+        rules = [VolumeBackup(name, "offsite", "", Retention(daily=7 if name == longest else days)) for name in names]
+        return database(*rules, volumes=" ".join(names))
+
+    def check_that_nothing_expires(*_: object) -> None:
+        (group,), backups = list_backup_groups(world.store), world.store.backups
+        target, repository = backups.get_target("offsite"), backups.get_repository(group.repository_id)
+        assert select_snapshots_to_forget(world.store, target, repository, group, world.now) == ()
+
+    world.ship(keep_a_week_on("shop_a"))
+    world.rehearsal.now += 8 * 86400
+    world.add_daily_backups(7, names)
+    assert world.deploy(keep_a_week_on("shop_b")).warnings == ()
+    # This world lets one planner finish before the next begins. In a cluster, `backups` may run after any step.
+    world.checks.append(check_that_nothing_expires)
+    world.finish()
+    world.checks.clear()
+    world.ship(keep_a_week_on("", 6))
+    assert [it.expired_snapshots for it in world.store.backups.list_operations() if it.expired_snapshots] == [("b6",)]
+
+
+def test_retention_resumes_when_a_release_fails_before_it_changes_the_policy() -> None:
+    world = PolicyWorld(BackupsPlanner())
+    world.ship(database(VolumeBackup("shop_data", "offsite", "", Retention(daily=7))))
+    world.rehearsal.now += 8 * 86400
+    world.broken.add("db:2")
+    world.deploy(database(VolumeBackup("shop_data", "offsite", "", Retention(daily=2)), image="db:2"))
+    world.add_daily_backups(8)
+    assert world.finish().result is not ReleaseResult.SUCCEEDED
+    assert [it.expired_snapshots for it in world.store.backups.list_operations() if it.expired_snapshots] == [("b7",)]

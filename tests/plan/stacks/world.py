@@ -23,6 +23,7 @@ from swarm.model.specs import (
 from swarm.model.stacks import FailurePolicy, Release, ReleaseKind, StackDeclaration, StackFile
 from swarm.model.states import FileKind, RestartCondition
 from swarm.model.users import User
+from swarm.plan.base import Planner
 from swarm.plan.requests.services import update_service
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import validation
@@ -75,8 +76,8 @@ def shop(version: int, *, db: str = "db:1", password: bytes = b"one", **web: Any
 class StackWorld(World):
     """A world with the `releases` planner and two nodes that run containers."""
 
-    def __init__(self) -> None:
-        super().__init__(all=[*planners(), ReleasesPlanner()])
+    def __init__(self, *more: Planner[Any]) -> None:
+        super().__init__(all=[*planners(), ReleasesPlanner(), *more])
         self.ids = CountingIds("r")
         for name in "ab":
             self.add_node(name, executors=("docker",))
