@@ -12,7 +12,7 @@ from attrs import define, evolve, field
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service
 from swarm.model.specs import UpdateConfig
-from swarm.model.stacks import Release, ReleaseStep, Stack, StepStage, StepVerb
+from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleaseStep, Stack, StepStage, StepVerb
 from swarm.model.states import FailureAction, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod, compute_stable_period_s
@@ -158,11 +158,19 @@ class ReleaseMonitor:
         for index, service, monitor in watched:
             _judge_step(status, release, index, service, monitor, has_recent_progress)
         status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
-        status.ready = list_ready_steps(steps, applied, applied if only_creates_services(steps) else status.finished)
+        status.ready = list_ready_steps(steps, applied, status.finished)
+        if only_creates_services(steps):
+            # Nothing waits for the new services, except for the steps that may stop or delete backups.
+            early = list_ready_steps(steps, applied, applied)
+            status.ready = [index for index in early if index in status.ready or not _may_lose_backups(steps[index])]
         if status.tolerated is not None and release.is_restoring:
             # The tasks that the failed rollback has left running may still need the services that would be removed last.
             status.ready = [index for index in status.ready if not _is_final_removal(steps[index])]
         return status
+
+
+def _may_lose_backups(step: ReleaseStep) -> bool:
+    return step.kind == BACKUP_STEP_KIND and step.verb is not StepVerb.CREATE
 
 
 def _is_final_removal(step: ReleaseStep) -> bool:

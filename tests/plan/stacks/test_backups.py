@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from attrs import evolve
 
 from swarm.model.backups.policy import BackupPolicy, Retention
@@ -212,3 +213,15 @@ def test_retention_resumes_when_a_release_fails_before_it_changes_the_policy() -
     world.add_daily_backups(8)
     assert world.finish().result is not ReleaseResult.SUCCEEDED
     assert [it.expired_snapshots for it in world.store.backups.list_operations() if it.expired_snapshots] == [("b7",)]
+
+
+@pytest.mark.parametrize("rule", [SHORT, VolumeBackup("shop_data", "")], ids=["shorter", "off"])
+def test_release_that_only_adds_a_service_changes_the_policy_only_if_it_succeeds(rule: VolumeBackup) -> None:
+    world = PolicyWorld()
+    world.ship(database(DAILY))
+    policy, declaration = world.policy(), database(rule)
+    world.broken.add("web:1")
+    failed = world.ship(evolve(declaration, services=(*declaration.services, service("web", "web:1"))))
+    assert failed.error and world.policy() == policy
+    release = world.ship(evolve(declaration, services=(*declaration.services, service("cache", "cache:1"))))
+    assert release.result is ReleaseResult.SUCCEEDED and world.policy() != policy
