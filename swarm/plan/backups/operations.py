@@ -117,6 +117,11 @@ def sanitize_error(error: str) -> str:
 
 def _record_success(repository: BackupRepository, kind: OperationKind, now: Instant) -> BackupRepository:
     if kind in BACKUP_KINDS:
+        # The first success after failed backups shows that the target is back, so a failed sync is retried at once.
+        # Other successes keep the failure: the nodes may be able to reach a target that the leader cannot.
+        failure = repository.maintenance_failure
+        if repository.backup_failure is not None and failure is not None and failure.kind is OperationKind.SYNC:
+            repository = evolve(repository, maintenance_failure=None)
         return evolve(repository, backup_failure=None, needs_cluster_backup=kind is not OperationKind.BACK_UP_CLUSTER)
     if kind is OperationKind.CHECK:
         # The periodic sync finds the snapshots of backups that were run twice because a daemon restarted.
