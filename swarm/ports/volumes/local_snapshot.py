@@ -10,7 +10,6 @@ are generators that yield after each bounded amount of work, so that the caller 
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import os
 import stat
@@ -27,6 +26,7 @@ from xxhash import xxh3_128_digest as digest_of
 
 from swarm.ports.storage import disk
 from swarm.ports.volumes import tree_clones, tree_files, tree_manifest
+from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.replica_records import HeldSnapshot
 from swarm.ports.volumes.storage import VolumeError
 from swarm.ports.volumes.tree_copy import SentFile, TreeSender
@@ -34,9 +34,6 @@ from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 Steps: TypeAlias = Generator[None, None, None]
 
-RESERVED_BYTES_MAX = 1 << 30
-RESERVED_FRACTION = 0.05
-"""The share of a file system, up to `RESERVED_BYTES_MAX`, that a snapshot leaves free for the services."""
 DIRECT_CAPTURE_BYTES_MAX = 32 << 20
 """The maximum size of the changed files that may be read during the pause without an earlier copy pass. Reading that
 much takes a few tens of milliseconds.
@@ -110,7 +107,7 @@ class LocalSnapshot:
         self._directory = directory
         self._copies: dict[str, _VolumeCopy] = {}
         self._lock: int | None = None
-        self._reserved_bytes = 0
+        self._reserve: DiskReserve | None = None
         self._sent_bytes = 0
 
     @property
@@ -173,15 +170,10 @@ class LocalSnapshot:
         return copy
 
     def _check_capacity(self) -> None:
-        space = os.statvfs(self._directory)
-        if not space.f_blocks:  # the file system has no size limit
-            return
-        free_bytes, needed_bytes = space.f_bavail * space.f_frsize, self.progress[1]
-        # An update in place needs little space, so it may also run on a disk that is already nearly full.
-        share_bytes = int(space.f_blocks * space.f_frsize * RESERVED_FRACTION)
-        self._reserved_bytes = min(RESERVED_BYTES_MAX, share_bytes, free_bytes // 2)
-        if needed_bytes > free_bytes - self._reserved_bytes:
-            raise SnapshotDoesNotFit(needed_bytes, free_bytes - self._reserved_bytes)
+        self._reserve = DiskReserve(self._directory)
+        needed_bytes, usable_bytes = self.progress[1], self._reserve.measure_usable_bytes()
+        if needed_bytes > usable_bytes:
+            raise SnapshotDoesNotFit(needed_bytes, int(usable_bytes))
 
     def copy_pass(self) -> Steps:
         """Copy what has changed since the previous pass. The volumes may be written to meanwhile."""
@@ -203,13 +195,12 @@ class LocalSnapshot:
         _write_index(self._directory / _INDEX_FILE, index)
 
     def _receive(self, copy: _VolumeCopy, chunks: Iterator[bytes]) -> Steps:
+        assert self._reserve is not None, "`open` must come first"
         copy.receiver.start_pass()
         for chunk in chunks:
             copy.receiver.write(chunk)
             self._sent_bytes += len(chunk)
-            space = os.statvfs(self._directory)
-            if space.f_bavail * space.f_frsize < self._reserved_bytes:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            self._reserve.check()
             yield
         assert copy.receiver.is_whole, "a local pass cannot end early"
 

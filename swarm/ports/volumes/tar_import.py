@@ -28,6 +28,7 @@ from attrs import astuple, frozen
 from swarm.ports.storage import tar_archives
 from swarm.ports.storage.directory_stack import DirectoryStack, shorten_path
 from swarm.ports.storage.tar_archives import HEADER_BYTES_MAX, PathComponents
+from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.storage import VolumeError
 from swarm.ports.volumes.tar_metadata import decode_attributes, is_attribute_allowed, parse_mtime_ns
 from swarm.ports.volumes.tree_files import set_metadata
@@ -65,8 +66,14 @@ def unpack_archive(
 
     `receive` returns the next bytes, and empty bytes at the end. Raises `VolumeError` for a bad archive, and `OSError`.
     """
+    reserve = DiskReserve(staging)
+
+    def before_read() -> None:
+        check_canceled()  # one chunk of gzip data can expand for seconds
+        reserve.check()  # the size of a streamed archive is not known in advance
+
     try:
-        source = _HeaderLimiter(_open_decompressed(_ChunkReader(receive)), check_canceled)
+        source = _HeaderLimiter(_open_decompressed(_ChunkReader(receive)), before_read)
         with tar_archives.translate_header_errors():
             archive = tarfile.open(  # noqa: SIM115  # closed by the next statement
                 fileobj=cast(IO[bytes], source),
@@ -129,14 +136,14 @@ class _HeaderLimiter:
     map.
     """
 
-    def __init__(self, read: Callable[[int], bytes], check_canceled: Callable[[], None]) -> None:
+    def __init__(self, read: Callable[[int], bytes], before_read: Callable[[], None]) -> None:
         self._read = read
-        self._check_canceled = check_canceled
+        self._before_read = before_read
         self.allowed_bytes: int | None = MEMBER_HEADERS_BYTES_MAX
         """The number of bytes that the current member's headers may still use. None while content is being read."""
 
     def read(self, size: int) -> bytes:
-        self._check_canceled()  # one chunk of gzip data can expand for seconds
+        self._before_read()
         if self.allowed_bytes is not None:
             self.allowed_bytes -= size
             if self.allowed_bytes < 0:

@@ -11,6 +11,7 @@ import subprocess
 import tarfile
 import tracemalloc
 from itertools import accumulate
+from types import SimpleNamespace
 
 import pytest
 
@@ -222,3 +223,18 @@ def test_merge_keeps_other_files_and_a_conflict_changes_nothing(tree, tmp_path):
         describe(tree).keys() - before.keys() == {"dir/new", "dir/new/file"} and before.keys() < describe(tree).keys()
     )
     assert not (tree / "link").is_symlink() and stat.S_IMODE((tree / "dir").stat().st_mode) == 0o700
+
+
+def test_import_stops_before_the_disk_is_full(tmp_path, monkeypatch):
+    size = 20 << 20
+
+    def count_free_bytes():
+        return size // 2 - sum(path.stat().st_size for path in tmp_path.rglob("*") if path.is_file())
+
+    def statvfs(path):
+        assert count_free_bytes() > size // 25, "the services' share of the disk was used"
+        return SimpleNamespace(f_frsize=1, f_blocks=size, f_bavail=count_free_bytes())
+
+    monkeypatch.setattr(os, "statvfs", statvfs)
+    with pytest.raises(OSError, match="No space left"):
+        unpack(archive(member("large", data=b"x" * size)), tmp_path)
