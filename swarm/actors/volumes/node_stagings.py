@@ -64,13 +64,13 @@ class NodeStagings:
             try:
                 deadline = await self._sweep()
             except (VolumeError, OSError) as error:
-                log.warning("cannot delete the data of a canceled restore or import: %s", error)
+                log.warning("cannot list the data of restores and imports: %s", error)
                 deadline = trio.current_time() + RETRY_DELAY_S
             with trio.move_on_at(deadline):
                 await self._wake.wait()
 
     async def _sweep(self) -> float:
-        """Delete the unneeded data whose grace period has ended. Return the end of the next grace period, or infinity."""
+        """Delete the unneeded data whose grace period has ended. Return when to sweep again, or infinity."""
         deadline = math.inf
         if self._retained is None:
             return deadline
@@ -83,6 +83,11 @@ class NodeStagings:
             if trio.current_time() < due:
                 deadline = min(deadline, due)
                 continue
-            await self.access.run(partial(staging.discard_staging, staging_id=staging_id))
-            self._unneeded_since.pop(staging_id, None)
+            try:
+                await self.access.run(partial(staging.discard_staging, staging_id=staging_id))
+            except (VolumeError, OSError) as error:
+                log.warning("cannot delete the data of a canceled restore or import: %s", error)
+                deadline = min(deadline, trio.current_time() + RETRY_DELAY_S)
+            else:
+                self._unneeded_since.pop(staging_id, None)
         return deadline
