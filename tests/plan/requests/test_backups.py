@@ -19,6 +19,7 @@ from swarm.plan.log_descriptions import describe_log_entry
 from swarm.plan.requests import backup_policies, backup_targets, backup_views
 from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.csi_volumes import create_csi_volume
+from swarm.plan.requests.nodes import update_node
 from swarm.plan.requests.transactions import check_manager_versions
 from swarm.plan.requests.volumes import remove_volumes
 from swarm.wire.messages.backup_jobs import FollowBackupOperation
@@ -379,3 +380,18 @@ def test_deployer_follows_only_operations_on_their_own_volumes(cluster, volumes,
         authorize_message(cluster.store, ANNA, FollowBackupOperation("id"))
     else:
         assert "may follow only" in refuse(authorize_message, cluster.store, ANNA, FollowBackupOperation("id"))
+
+
+def test_older_worker_is_not_promoted_while_a_target_exists():
+    world = BackupWorld()
+    node = world.store.node("w1")
+    world.commit(Update(evolve(node, description=evolve(node.description, version=BACKUPS_VERSION - 1))))
+
+    def change(name, **fields):
+        node = world.store.node(name)
+        return update_node(world.store, node.id, node.version, evolve(node.spec, **fields))
+
+    assert change("w1", desired_role=Role.MANAGER)
+    world.add_target()
+    assert "w1 runs an older version" in refuse(change, "w1", desired_role=Role.MANAGER)
+    assert change("w1", labels={"disk": "ssd"}) and change("w2", desired_role=Role.MANAGER)
