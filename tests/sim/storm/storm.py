@@ -306,7 +306,9 @@ class Storm:
                 async for progress in inlet:
                     if progress.converged:
                         self._check_done(world, service.id)
-                    if progress.converged or progress.blocked:
+                    # In a healed cluster, only a job that exceeds its time limit has a reason to fail.
+                    has_timed_out = progress.failed and "exceeded the time limit" in progress.text
+                    if progress.converged or progress.blocked or has_timed_out:
                         return
         world.checkers.fail(f"who waited for {service.spec.name} was not told within {CONVERGE_S:g} s how it went")
 
