@@ -133,6 +133,8 @@ class ErrorOutput:
 
     def build_error(self, kind: ResticErrorKind, text: str) -> ResticError:
         """Return an error whose text is one short line without credentials."""
+        if text.endswith("certificate signed by unknown authority"):
+            text += "; for a private CA, pass its certificate with --cacert"
         line = "".join(c if c.isprintable() else " " for c in redact(_PREFIXES.sub("", text), self._access))
         return ResticError(kind, line if len(line) <= ERROR_LENGTH_MAX else f"{line[: ERROR_LENGTH_MAX - 3]}...")
 

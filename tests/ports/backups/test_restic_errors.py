@@ -38,6 +38,10 @@ def test_error_is_one_short_line_without_secrets(prefix: str, parts: list[str]) 
     assert not any(secret[:8] in text for secret in SECRETS)
 
 
+def test_unknown_certificate_authority_names_the_option() -> None:
+    assert "--cacert" in str(parse("Fatal: x509: certificate signed by unknown authority").build_exit_error(1))
+
+
 def test_request_is_given_up_only_after_several_failures_over_a_minute() -> None:
     failure = FAILED_UPLOAD.format("timeout in eu-west-1")
     assert not parse(*[failure] * 6, interval_s=10).should_give_up
