@@ -50,7 +50,7 @@ def restore_does_not_ask() -> list[Patch]:
 
 
 PLANTS: dict[Callable[[], list[Patch]], str] = {
-    partial_snapshot_is_offered: "12",
+    partial_snapshot_is_offered: "24",
     backup_uploads_an_old_replica: "1",
     restore_does_not_ask: "12",
 }

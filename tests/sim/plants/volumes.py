@@ -233,17 +233,17 @@ def volume_moves_to_an_unfit_node() -> list[Patch]:
 PLANTS: dict[Callable[[], list[Patch]], str] = {
     data_left_behind: "2",
     hostname_is_taken_for_a_disk: "21",
-    restore_trusts_the_backup: "14",
+    restore_trusts_the_backup: "12",
     restore_repeats_a_move: "454",
     last_changes_are_left: "2",
-    last_pass_has_no_deadline: "45",
+    last_pass_has_no_deadline: "47",
     scale_down_keeps_the_empty_volume: "53",
     external_volume_ignores_its_home: "18",
     failback_starts_empty: "180",
     forgotten_volume_starts_stale: "27",
-    drain_leaves_idle_volumes: "50",
-    rebalancing_leaves_data: "164",
-    drain_kills_a_job: "18",
+    drain_leaves_idle_volumes: "20",
+    rebalancing_leaves_data: "19",
+    drain_kills_a_job: "31",
     volume_moves_to_an_unfit_node: "7",
 }
 """The planted bugs, each with a seed that has found it."""
