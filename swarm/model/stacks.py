@@ -21,7 +21,7 @@ from swarm.model.union_tags import union_tag
 from swarm.model.volumes.replicas import FailoverPolicy
 
 BACKUP_STEP_KIND = "backup-policy"
-"""The `ReleaseStep.kind` of a change to a volume's backup policy."""
+"""The value of `ReleaseStep.kind` for a step that changes a volume's backup policy."""
 
 
 # --- declarations --------------------------------------------------------------------------------------------------

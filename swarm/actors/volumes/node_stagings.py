@@ -70,7 +70,10 @@ class NodeStagings:
                 await self._wake.wait()
 
     async def _sweep(self) -> float:
-        """Delete the unneeded data whose grace period has ended. Return when to sweep again, or infinity."""
+        """Delete the staging directories that no restore or import has needed for their grace period.
+
+        Return the time of the next sweep, or infinity if no directory is waiting to be deleted.
+        """
         deadline = math.inf
         if self._retained is None:
             return deadline

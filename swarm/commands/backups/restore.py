@@ -136,9 +136,9 @@ def _cancel_download(context: Context, name: str, operation_id: str) -> None:
 def _follow_restore(
     context: Context, name: str, operation_id: str, wait: WaitOptions, goal: OperationPhase, *, is_new: bool = False
 ) -> None:
-    """Show the restore's progress until it has reached `goal`. Exit if it fails, is stuck or times out.
+    """Show the restore's progress until it reaches the phase `goal`. Exit if it fails, is stuck or times out.
 
-    `is_new` is true for a restore into new volumes, whose swap stops no task and replaces no data.
+    `is_new` is true for `volume restore --as`, which creates new volumes and so stops no task.
     """
     display, text = ProgressDisplay(wait.quiet), "no status yet"
     operation: BackupOperation | None = None

@@ -137,15 +137,15 @@ def select_snapshots_to_forget(
         rules = _list_retention_rules(target, repository, group)
         keeps_before = target.keeps_before if group is None else group.keeps_before
         expired = list_expired_backups(view, repository.id, rules, now, keeps_before)
-        # A release changes one policy at a time. In between, the group's rules may keep less than both the old and the
-        # new ones do.
+        # A release updates the volumes' policies one at a time. A mix of old and new retention rules could delete a
+        # backup that both the old Compose file and the new one would keep.
         if expired and group is not None and _has_pending_policy_step(view, group):
             return ()
     return tuple([backup.snapshot for backup in expired[-FORGET_SNAPSHOTS_MAX:]])
 
 
 def _has_pending_policy_step(view: StoreView, group: BackupGroup) -> bool:
-    """Return whether a running release has yet to change the backup policy of one of the group's volumes."""
+    """Return whether a stack deployment in progress will still change the backup policy of a volume in the group."""
     return any(
         step.kind == BACKUP_STEP_KIND and step.name in group.names and index not in stack.applied
         for stack in view.stacks.all()

@@ -118,7 +118,7 @@ def sanitize_error(error: str) -> str:
 def _record_success(repository: BackupRepository, kind: OperationKind, now: Instant) -> BackupRepository:
     if kind in BACKUP_KINDS:
         # The first success after failed backups shows that the target is back, so a failed sync is retried at once.
-        # Other successes keep the failure: the nodes may be able to reach a target that the leader cannot.
+        # If backups were working all along, keep the sync's failure: only the leader may be unable to reach the target.
         failure = repository.maintenance_failure
         if repository.backup_failure is not None and failure is not None and failure.kind is OperationKind.SYNC:
             repository = evolve(repository, maintenance_failure=None)

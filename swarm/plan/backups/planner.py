@@ -92,7 +92,7 @@ class BackupsPlanner:
             regroups = (GROUPS_KEY,) if event.alters(Volume, _get_grouping_fields) else ()
             return (*regroups, *memory.repositories_by_volume.get(changed.id, ()), *memory.busy)
         if isinstance(changed, Release) and (event.after is None or not changed.is_running):
-            # Retention is suspended while a release has yet to change a policy, and a failed release never does.
+            # A pending policy step suspends retention. Resume retention even if the release ended before that step.
             names = [step.name for step in changed.changes if step.kind == BACKUP_STEP_KIND]
             return [id for name in names for id in memory.repositories_by_volume.get(name, ())]
         if kind is Kind.SERVICE:

@@ -40,16 +40,16 @@ def _list_volume_items(view: StoreView) -> list[RecoveryItem]:
             # A group has one restore at a time, so a volume without a restore is held up by the obstacle of another.
             if not reason and recovery.state is RecoveryState.RESTORING and not recovery.operation:
                 reason = _describe_group_obstacle(view, volume)
-            warning = _warn_about_mixed_times(view, volume.name)
+            warning = _build_consistency_warning(view, volume.name)
             items.append(RecoveryItem("volume", volume.name, recovery.state, recovery.backup_at, node, reason, warning))
     return items
 
 
-def _warn_about_mixed_times(view: StoreView, name: str) -> str:
-    """Return a warning if the volume's backup also holds a volume that was restored from a newer backup.
+def _build_consistency_warning(view: StoreView, name: str) -> str:
+    """Return a warning if the volume was restored to an earlier time than a volume that it was backed up with.
 
-    This happens if the group was split after that backup. Neither choice is always right: the newer backup may have
-    writes that matter, and only the older one is consistent.
+    Suppose that `data` and `wal` were backed up together, and later `data` alone. Recovery restores the newest backup
+    of each, so the two may be inconsistent. The operator must choose between consistency and the later writes.
     """
     restored_at = _find_restored_time(view, name)
     if restored_at == NEVER:

@@ -183,10 +183,10 @@ class RepositoryStep:
         return ()
 
     def _find_prune_prerequisite(self, target: BackupTarget, repository: BackupRepository) -> OperationKind | None:
-        """Return the maintenance that is due and must run before a prune, or None.
+        """Return SYNC or FORGET if that operation is due and must run before a prune. Otherwise return None.
 
-        A prune frees only the data of snapshots that a FORGET has removed, and a FORGET needs a synchronized catalog.
-        An operation that has failed does not hold up the prune while it waits for its retry.
+        `restic prune` frees only the data of snapshots that `restic forget` has removed. FORGET, in turn, needs the
+        current list of snapshots, which SYNC reads. A failed operation that awaits its retry does not delay the prune.
         """
         times = due.find_maintenance_times(self._view, target, repository, self._group, self._now)
         return next(

@@ -41,7 +41,7 @@ def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -
         raise SwarmError(
             ErrorCode.PRECONDITION, text, {"hint": "run `swarm node promote` to promote another node first"}
         )
-    # An older node cannot join Raft, but would count as a manager, which blocks every backup request and restore.
+    # An older node cannot read a Raft log with backup targets. As a manager, it would also block backups and restores.
     is_promotion = node.spec.desired_role is Role.WORKER and spec.desired_role is Role.MANAGER
     is_older = bool(node.description.hostname) and node.description.version < BACKUPS_VERSION
     if is_promotion and is_older and view.backups.list_targets():

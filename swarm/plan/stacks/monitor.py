@@ -160,7 +160,7 @@ class ReleaseMonitor:
         status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
         status.ready = list_ready_steps(steps, applied, status.finished)
         if only_creates_services(steps):
-            # Nothing waits for the new services, except for the steps that may stop or delete backups.
+            # Steps need not wait for new services to become healthy, unless they could stop or delete backups.
             early = list_ready_steps(steps, applied, applied)
             status.ready = [index for index in early if index in status.ready or not _may_lose_backups(steps[index])]
         if status.tolerated is not None and release.is_restoring:
