@@ -148,7 +148,9 @@ BACKUPS_VERSION = 11
 """The version that added backup targets, and backups, restores, exports and imports of volumes. Older managers do not know
 these objects, and older nodes run no backup jobs.
 """
-VERSION = BACKUPS_VERSION
+CRON_INTERVALS_VERSION = 12
+"""The version that added `@every` schedules. An older leader could not parse them."""
+VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
 """
