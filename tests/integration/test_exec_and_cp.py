@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import select
 import socket
 import subprocess
 import sys
@@ -85,6 +86,27 @@ def check_terminal(cluster: LocalCluster, name: str, verb: str = "exec") -> None
     assert b"got-word" in seen
 
 
+def check_detach_keys_reach_the_program(cluster: LocalCluster, name: str, verb: str) -> None:
+    """Check that Ctrl-P arrives before the next key is typed, and that Ctrl-Q after it does not end the session."""
+    script = "stty raw -echo; for key in 1 2; do echo ready; dd bs=1 count=1 2>/dev/null | od -An -tx1; done"
+    ours, theirs = pty.openpty()
+    with subprocess.Popen(
+        command(cluster, verb, "-it", name, "sh", "-c", script), stdin=theirs, stdout=theirs
+    ) as running:
+        try:
+            seen = b""
+            for key, expected in ((b"", b"ready"), (b"\x10", b" 10"), (b"\x11", b" 11")):
+                os.write(ours, key)
+                while expected not in seen:
+                    assert select.select([ours], [], [], 60)[0], f"no {expected!r} in {seen!r}"
+                    seen += os.read(ours, 1000)
+            assert running.wait(60) == 0
+        finally:
+            running.kill()
+            os.close(ours)
+            os.close(theirs)
+
+
 def check_exec_cleanup(cluster: LocalCluster, name: str) -> None:
     """Check that killing `swarm exec` also stops the exec process."""
     seconds = f"100{os.getpid()}"
@@ -137,6 +159,12 @@ def test_exec_works_in_a_container_on_another_node(cluster: LocalCluster, contai
     check_terminal(cluster, containers)
     check_exec_cleanup(cluster, containers)
     assert run(cluster, "exec", containers, "no-such-program")[0] in (126, 127)
+
+
+@pytest.mark.needs("engine")
+@pytest.mark.parametrize("verb", ["exec", "run"])
+def test_engine_does_not_intercept_ctrl_p(cluster: LocalCluster, containers: str, verb: str) -> None:
+    check_detach_keys_reach_the_program(cluster, containers, verb)
 
 
 @pytest.mark.needs("engine")

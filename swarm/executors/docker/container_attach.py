@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, suppress
+from urllib.parse import quote
 
 import trio
 from attrs import define
 
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.connection.calls import HijackedEngineConnection, RawEngineClient, format_engine_refusal
-from swarm.executors.docker.container_exec import copy_engine_output
+from swarm.executors.docker.container_exec import DETACH_KEYS, copy_engine_output
 from swarm.executors.exec import ExecOutputCallback
 from swarm.model.one_off import OneOffSpec
 from swarm.ports.system import processes
@@ -23,6 +24,7 @@ hold less than 2 MiB when a container exits.
 async def attach_container(engine: RawEngineClient, container: str, spec: OneOffSpec) -> ContainerStreams:
     """Attach to a container. The engine has registered the streams once it responds, so no output is missed."""
     target = f"/containers/{container}/attach?stream=1&stdout=1&stderr=1&stdin={int(spec.has_input)}"
+    target += f"&detachKeys={quote(DETACH_KEYS)}"
     connection = await engine.hijack("POST", target, ("Connection: Upgrade", "Upgrade: tcp", "Content-Length: 0"))
     async with AsyncExitStack() as cleanup:
         cleanup.push_async_callback(trio.aclose_forcefully, connection.stream)

@@ -44,6 +44,12 @@ KILL_TIMEOUT_S = 5.0
 """Seconds allowed for running `kill` inside the container."""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
 """The environment variable that identifies an exec process inside its container."""
+DETACH_KEYS = ",".join(["ctrl-^", *["ctrl-_", "ctrl-]", "ctrl-@"] * 5])
+"""The key sequence on which the engine detaches from a terminal, chosen so that nobody types it.
+
+Detaching cannot be turned off, and the engine holds back the sequence's first key until the next key arrives. With the
+default sequence, that key is Ctrl-P, which shells and editors use.
+"""
 KILL_SCRIPT = (
     f'for p in /proc/[0-9]*; do grep -q "{EXEC_TAG_VARIABLE}=$1" $p/environ && kill -$2 ${{p#/proc/}}; done 2>/dev/null'
 )
@@ -62,6 +68,7 @@ class ContainerExecRunner:
         async with AsyncExitStack() as cleanup:
             cleanup.push_async_callback(run_shielded, process.aclose)
             await process.start()
+            # Engines before 23.0 ignore `ConsoleSize`.
             if program.has_terminal and program.rows:
                 await process.resize(program.rows, program.columns)
             cleanup.pop_all()
@@ -100,7 +107,10 @@ class ContainerExecRunner:
             "User": program.user,
             "WorkingDir": program.dir,
             "Privileged": program.privileged,
+            "DetachKeys": DETACH_KEYS,
         }
+        if program.has_terminal and program.rows > 0 and program.columns > 0:
+            body["ConsoleSize"] = (program.rows, program.columns)
         response = await self.engine.ask("POST", f"/containers/{container}/exec", body)
         return ContainerExecProcess(self, container, response["Id"], mark, program.has_terminal)
 

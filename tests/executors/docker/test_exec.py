@@ -83,6 +83,21 @@ def get_exec_mark(program: dict[str, Any]) -> str:
     return next(str(entry.partition("=")[2]) for entry in program["Env"] if entry.startswith(f"{EXEC_TAG_VARIABLE}="))
 
 
+@pytest.mark.parametrize(
+    ("spec", "size"),
+    [
+        (ExecSpec(("stty", "size"), has_terminal=True, rows=24, columns=132), [24, 132]),
+        (ExecSpec(("stty", "size"), has_terminal=True), None),
+        (ExecSpec(("stty", "size"), rows=24, columns=132), None),
+    ],
+)
+async def test_terminal_has_its_size_before_the_process_starts(spec: ExecSpec, size: list[int] | None) -> None:
+    async with trio.open_nursery() as nursery:
+        engine = Engine(nursery)
+        await ContainerExecRunner(RawEngineClient(engine.dial)).create("c", spec)
+        assert engine.programs[0].get("ConsoleSize") == size
+
+
 async def test_command_output_is_returned_and_nonzero_exit_raises(autojump_clock: Any) -> None:
     async with trio.open_nursery() as nursery:
         engine = Engine(nursery, output=b" 7\n")
