@@ -14,6 +14,7 @@ from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
+from swarm.model.cron.crontab import has_seconds_or_interval
 from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.one_off import OneOffSpec
@@ -149,7 +150,7 @@ BACKUPS_VERSION = 11
 these objects, and older nodes run no backup jobs.
 """
 CRON_INTERVALS_VERSION = 12
-"""The version that added `@every` schedules. An older leader could not parse them."""
+"""The version that added `@every` schedules and the seconds field. An older leader could not parse them."""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -214,6 +215,8 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
     version = compute_spec_version(spec)
+    if spec.schedule and has_seconds_or_interval(spec.schedule.times):
+        return max(version, CRON_INTERVALS_VERSION)
     if spec.routes:
         return max(version, ROUTES_VERSION)
     if spec.time_limit_s is not None:

@@ -14,6 +14,7 @@ from swarm.model.users import Quota
 from swarm.model.versions import (
     ACCESS_CONTROL_VERSION,
     AT_MOST_ONE_VERSION,
+    CRON_INTERVALS_VERSION,
     DEVICES_VERSION,
     FIRST_PROTOCOL_VERSION,
     SCHEDULES_VERSION,
@@ -77,3 +78,10 @@ def test_at_most_one_task_needs_a_node_that_can_stop_it_autonomously() -> None:
 def test_quota_is_not_sent_to_a_leader_that_would_ignore_it() -> None:
     assert compute_message_version(WriteUser("anna", is_new=False, quota=Quota(tasks=1))) == ACCESS_CONTROL_VERSION
     assert compute_message_version(WriteUser("anna", is_new=False)) == FIRST_PROTOCOL_VERSION
+
+
+@pytest.mark.parametrize(("times", "is_new"), [("@EVERY 5m", True), ("*/5 * * * * *", True), ("*/5 * * * *", False)])
+def test_seconds_and_intervals_need_newer_managers_but_no_newer_nodes(times: str, is_new: bool) -> None:
+    spec = evolve(SPEC, schedule=CronSchedule(times))
+    assert (compute_message_version(CreateService(spec)) == CRON_INTERVALS_VERSION) is is_new
+    assert compute_spec_version(spec) == DEVICES_VERSION

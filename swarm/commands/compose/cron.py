@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm.commands.common import parse
 from swarm.commands.compose.values import ComposeSection, ComposeValue
 from swarm.model.cron.crontab import split_time_zone
-from swarm.model.cron.swarm_cronjob import CRONJOB_LABEL_PREFIX, parse_cronjob_labels
+from swarm.model.cron.swarm_cronjob import CRONJOB_LABEL_PREFIX, list_cronjob_warnings, parse_cronjob_labels
 from swarm.model.specs import CronSchedule, Labels, OverlapPolicy
 from swarm.model.specs.cron import UTC
 
@@ -19,19 +19,15 @@ def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue)
     element = fields.place.entries().get(SCHEDULE_KEY)
     if element is not None and element.value is not None:
         return _parse_schedule_key(element)
-    parsed = parse_cronjob_labels(labels)
-    if parsed is None:
-        return None
-    labelled, problem = parsed
-    if problem:
-        deploy.refuse(f"{CRONJOB_LABEL_PREFIX}schedule: {problem}")
-    else:
-        zone = f"times are in {labelled.time_zone}; for another time zone, use {SCHEDULE_KEY} with a time_zone"
+    schedule = parse_cronjob_labels(labels)
+    if schedule is not None:
         deploy.warn(
-            f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job that the cluster starts on the "
-            f"schedule {labelled.times!r}; {zone}"
+            f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job that the cluster starts on the schedule "
+            f"{schedule.times!r}; times are in {schedule.time_zone}; for another time zone, begin it with CRON_TZ=ZONE"
         )
-    return labelled
+    for warning in list_cronjob_warnings(labels):
+        deploy.warn(warning)
+    return schedule
 
 
 def _parse_schedule_key(element: ComposeValue) -> CronSchedule:

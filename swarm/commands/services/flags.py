@@ -132,7 +132,9 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
             "Stop and fail a job's run that takes longer than this, such as 30m; or none",
         ),
         ServiceFlag(
-            "--schedule", FlagValueKind.TEXT, "Cron schedule: five fields or @daily; none to run only on demand"
+            "--schedule",
+            FlagValueKind.TEXT,
+            "Cron schedule: five fields, @daily or @every 15m; none to run only on demand",
         ),
         ServiceFlag(
             "--time-zone", FlagValueKind.TEXT, "Time zone of the schedule, such as Europe/Berlin (default UTC)"

@@ -1,4 +1,5 @@
-"""Parses cron expressions: five fields as in a crontab, or a nickname such as `@daily`.
+"""Parses cron schedules: five fields as in a crontab, optionally preceded by a field for the seconds; a nickname such as
+`@daily`; or an interval such as `@every 15m`.
 
 `H` stands for a value that is derived from a hash of the service's name, so that services with the same schedule do not
 all start at once.
@@ -12,6 +13,7 @@ from zlib import crc32
 
 from attrs import frozen
 
+from swarm.model.text.durations import parse_duration_s
 from swarm.model.text.quote import quote_input, truncate_input
 
 MONTH_NAMES = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
@@ -25,6 +27,8 @@ CRON_NICKNAMES = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
+INTERVAL_KEYWORD = "@every"
+INTERVAL_MAX_S = 366 * 86_400
 _SHORT_MONTH_DAYS = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}
 """The maximum number of days in each short month. All other months have 31 days."""
 CACHE_ENTRIES_MAX = 4096
@@ -52,6 +56,7 @@ class _CronField:
 
 
 _CRON_FIELDS = (
+    _CronField("second", 0, 59, {}, 59),
     _CronField("minute", 0, 59, {}, 59),
     _CronField("hour", 0, 23, {}, 23),
     _CronField("day of the month", 1, 31, {}, 28),
@@ -76,6 +81,7 @@ class CronExpression:
     """Whether the expression lists specific hours. If it does not, as with "every second hour", the schedule follows
     elapsed time across daylight saving changes.
     """
+    seconds: tuple[int, ...] = (0,)
 
     @property
     def is_satisfiable(self) -> bool:
@@ -90,9 +96,39 @@ class CronExpression:
         return by_day or by_weekday if self.is_either_day else by_day and by_weekday
 
 
+@frozen
+class CronInterval:
+    """A schedule that fires at each multiple of an interval since the Unix epoch, whatever the time zone.
+
+    With a fixed origin, every leader computes the same times without storing anything.
+    """
+
+    interval_s: int
+
+
+def has_seconds_or_interval(text: str) -> bool:
+    """Return whether a schedule has a seconds field or is an interval, neither of which a crontab can express."""
+    words = text.lower().split()
+    return len(words) == len(_CRON_FIELDS) or words[:1] == [INTERVAL_KEYWORD]
+
+
+def parse_cron_schedule(text: str, service_name: str) -> CronExpression | CronInterval:
+    """Parse a schedule of any form for the named service. Raises `ValueError` with a hint about the correct syntax."""
+    words = text.lower().split()
+    if words[:1] != [INTERVAL_KEYWORD]:
+        return parse_cron_expression(text, service_name)
+    try:
+        interval_s = parse_duration_s(" ".join(words[1:]))
+    except ValueError:
+        raise ValueError(f"{quote_input(text)} needs a duration, as in '@every 1h30m'") from None
+    if not 1 <= interval_s <= INTERVAL_MAX_S:
+        raise ValueError(f"{quote_input(text)} is out of range: the interval must be between 1 second and 366 days")
+    return CronInterval(int(interval_s))  # swarm-cronjob also drops fractions of a second
+
+
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def parse_cron_expression(text: str, service_name: str) -> CronExpression:
-    """Parse a cron expression for the named service. Raises `ValueError` with a hint about the correct syntax."""
+    """Parse five or six fields, or a nickname, for the named service. Raises `ValueError` with a hint about the syntax."""
     words = CRON_NICKNAMES.get(text.strip().lower(), text).lower().split()
     if words and words[0].startswith(("cron_tz=", "tz=")):
         raise ValueError(f"{quote_input(text)} must name one time zone, followed by five fields as in '0 3 * * *'")
@@ -101,24 +137,33 @@ def parse_cron_expression(text: str, service_name: str) -> CronExpression:
             f"{quote_input(text)} is not a predefined schedule: use one of {', '.join(CRON_NICKNAMES)}, or five "
             "fields as in '0 3 * * *'"
         )
-    if len(words) == len(_CRON_FIELDS) + 1:
-        raise ValueError(f"{quote_input(text)} has six fields: seconds are not supported; omit the first field")
+    if len(words) == len(_CRON_FIELDS) - 1:
+        words = ["0", *words]
     if len(words) != len(_CRON_FIELDS):
         raise ValueError(
             f"{quote_input(text)} has {len(words)} fields; "
             "expected minute, hour, day of the month, month and day of the week, as in '0 3 * * *'"
         )
     value_sets = [_parse_cron_field(field, word, service_name) for field, word in zip(_CRON_FIELDS, words, strict=True)]
-    minutes, hours, days, months, weekdays = value_sets
+    seconds, minutes, hours, days, months, weekdays = value_sets
+    _, _, hour_text, day_text, _, weekday_text = words
     return CronExpression(
         tuple(sorted(minutes)),
         tuple(sorted(hours)),
         days,
         months,
         frozenset(day % 7 for day in weekdays),
-        is_either_day=words[2][0] not in "*?" and words[4][0] not in "*?",
-        is_hour_fixed=not any(mark in words[1] for mark in "*?/"),
+        is_either_day=not begins_with_wildcard(day_text) and not begins_with_wildcard(weekday_text),
+        is_hour_fixed=not any(mark in hour_text for mark in "*?/"),
+        seconds=tuple(sorted(seconds)),
     )
+
+
+def begins_with_wildcard(field_text: str) -> bool:
+    """Return whether a day field counts as unrestricted. As in Vixie cron, only its first character matters, so `*/10`
+    is unrestricted and `1,*` is not.
+    """
+    return field_text.startswith(("*", "?"))
 
 
 def _parse_cron_field(field: _CronField, field_text: str, service_name: str) -> frozenset[int]:
@@ -154,7 +199,7 @@ def _parse_cron_field(field: _CronField, field_text: str, service_name: str) -> 
             # A single value or a range. With a step but no end, as in `5/15`, the range extends to the field's end.
             first = _parse_cron_value(field, begin)
             last = _parse_cron_value(field, end) if end is not None else max(first, field.end) if step else None
-            if end == "sun":
+            if end == "sun" and first > 0:
                 # At the end of a range, as in `fri-sun`, Sunday is 7 rather than 0.
                 last = 7
         if last is not None and last < first:

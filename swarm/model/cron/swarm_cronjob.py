@@ -1,13 +1,16 @@
 """Interprets the labels of services that were written for swarm-cronjob, a cron scheduler for Docker Swarm.
 
+The rules are those of swarm-cronjob 1.9 and its parser, robfig/cron 3.0.1:
 https://crazymax.dev/swarm-cronjob/usage/docker-labels/
 """
 
 from __future__ import annotations
 
+import re
+
 from attrs import evolve
 
-from swarm.model.cron.crontab import split_time_zone
+from swarm.model.cron.crontab import begins_with_wildcard, split_time_zone
 from swarm.model.specs import (
     CronSchedule,
     Global,
@@ -32,28 +35,76 @@ JOB_RUN_RESTART_POLICY = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts
 
 Without a limit on attempts, the run would never fail. Without restarts, it would not survive the loss of its node.
 """
+_BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+"""The words that Go's `strconv.ParseBool` accepts, in lower case."""
+_WILDCARD_PATTERN = re.compile(r"[*?](/0*1)?")
+"""A list item that makes a day field unrestricted for robfig/cron: a wildcard without a step, or with a step of 1."""
 
 
-def parse_cronjob_labels(labels: Labels) -> tuple[CronSchedule, str] | None:
-    """Parse swarm-cronjob labels into (schedule, error message). The message is empty if the schedule is valid. Return
-    None if the labels define no schedule.
+def parse_cronjob_labels(labels: Labels) -> CronSchedule | None:
+    """Return the schedule that swarm-cronjob labels define, or None. The schedule is not validated.
 
-    swarm-cronjob stops a run that is still active unless `skip-running` is set. It also accepts a seconds field, which
-    must be 0 here.
+    swarm-cronjob stops a run that is still active unless `skip-running` is set.
     """
-    zone, times = split_time_zone(labels.get(f"{CRONJOB_LABEL_PREFIX}schedule", ""))
-    words = times.split()
-    if labels.get(f"{CRONJOB_LABEL_PREFIX}enable", "").lower() != "true" or not words:
+    zone, times = split_time_zone(_get_label(labels, "schedule"))
+    if not _is_label_true(labels, "enable") or not times.strip():
         return None
-    error = ""
-    if len(words) == 6:
-        if words[0] not in ("0", "00"):
-            error = f"{quote_input(' '.join(words))} has a seconds field, which is not supported: omit the first field"
-        words = words[1:]
-    is_skipping = labels.get(f"{CRONJOB_LABEL_PREFIX}skip-running", "").lower() == "true"
-    return CronSchedule(
-        " ".join(words), zone or UTC, overlap=OverlapPolicy.SKIP if is_skipping else OverlapPolicy.REPLACE
-    ), error
+    overlap = OverlapPolicy.SKIP if _is_label_true(labels, "skip-running") else OverlapPolicy.REPLACE
+    return CronSchedule(_translate_schedule(times), zone or UTC, overlap=overlap)
+
+
+def list_cronjob_warnings(labels: Labels) -> list[str]:
+    """Return a warning for each swarm-cronjob label whose value is invalid or has no effect."""
+    warnings = [
+        f"label {CRONJOB_LABEL_PREFIX}{name}: {quote_input(value)} counts as false: write true or false"
+        for name in ("enable", "skip-running")
+        if (value := _get_label(labels, name)) and value.lower() not in _BOOLEANS
+    ]
+    if parse_cronjob_labels(labels) is None:
+        return warnings
+    if (value := _get_label(labels, "replicas")) and _parse_replicas(labels) is None:
+        warnings.append(
+            f"label {CRONJOB_LABEL_PREFIX}replicas: {quote_input(value)} counts as 1: write a positive number"
+        )
+    if _is_label_true(labels, "query-registry"):
+        warnings.append(
+            f"label {CRONJOB_LABEL_PREFIX}query-registry has no effect: deploy the service again to use a newer image"
+        )
+    return warnings
+
+
+def _get_label(labels: Labels, name: str) -> str:
+    return labels.get(f"{CRONJOB_LABEL_PREFIX}{name}", "")
+
+
+def _is_label_true(labels: Labels, name: str) -> bool:
+    return _BOOLEANS.get(_get_label(labels, name).lower(), False)
+
+
+def _parse_replicas(labels: Labels) -> int | None:
+    text = _get_label(labels, "replicas")
+    return int(text) if text.isdecimal() and len(text) <= REPLICA_COUNT_DIGITS_MAX and int(text) > 0 else None
+
+
+def _translate_schedule(text: str) -> str:
+    """Return a schedule that fires, under our rules, at the times at which `text` fires under those of robfig/cron."""
+    words = text.split()
+    if len(words) not in (5, 6):
+        return " ".join(words)
+    if len(words) == 6 and words[0] in ("0", "00"):
+        words = words[1:]  # older managers can store five fields
+    # robfig/cron ignores empty list items.
+    *times, day, month, weekday = (",".join(filter(None, word.split(","))) or word for word in words)
+    # Both dialects fire on either kind of day if both day fields are restricted, but they disagree on what restricts a
+    # field: for robfig/cron, `*/10` does and `1,*` does not.
+    day, weekday = ("*" if _has_wildcard(it) and not begins_with_wildcard(it) else it for it in (day, weekday))
+    if not _has_wildcard(day) and not _has_wildcard(weekday):
+        day, weekday = re.sub(r"^[*?]", "1-31", day), re.sub(r"^[*?]", "0-6", weekday)
+    return " ".join([*times, day, month, weekday])
+
+
+def _has_wildcard(field_text: str) -> bool:
+    return any(_WILDCARD_PATTERN.fullmatch(item) for item in field_text.split(","))
 
 
 def to_job_mode(mode: ServiceMode) -> ServiceMode:
@@ -67,29 +118,27 @@ def to_job_mode(mode: ServiceMode) -> ServiceMode:
 
 
 def compute_scheduled_mode(mode: ServiceMode, labels: Labels) -> ServiceMode:
-    """Return the job mode for a scheduled service. A swarm-cronjob service has zero replicas between runs."""
-    replicas = labels.get(f"{CRONJOB_LABEL_PREFIX}replicas", "")
-    is_count = replicas.isdecimal() and len(replicas) <= REPLICA_COUNT_DIGITS_MAX and int(replicas) > 0
-    if isinstance(mode, Replicated) and parse_cronjob_labels(labels) is not None and is_count:
-        return to_job_mode(Replicated(int(replicas)))
+    """Return the job mode for a scheduled service.
+
+    swarm-cronjob overwrites the replica count before each run with its `replicas` label, which is 1 by default.
+    """
+    if isinstance(mode, Replicated) and parse_cronjob_labels(labels) is not None:
+        return to_job_mode(Replicated(_parse_replicas(labels) or 1))
     return ReplicatedJob() if mode == Replicated(0) else to_job_mode(mode)
 
 
 def convert_cronjob_service(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
     """Convert a Docker Swarm service with swarm-cronjob labels to a scheduled job. Return the spec and a note for the user.
 
-    A service without such labels is returned unchanged.
+    A service whose labels define no schedule is returned unchanged.
     """
-    parsed = parse_cronjob_labels(spec.labels)
-    if parsed is None:
-        return spec, ""
-    schedule, error = parsed
-    if error:
-        return spec, f"label {CRONJOB_LABEL_PREFIX}schedule: {error}"
-    mode = compute_scheduled_mode(spec.mode, spec.labels)
-    times = f"{quote_input(schedule.times)} in {schedule.time_zone}"
-    note = f"the service becomes a job that the cluster starts on the schedule {times}"
-    return evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None), note
+    schedule, notes = parse_cronjob_labels(spec.labels), list_cronjob_warnings(spec.labels)
+    if schedule is not None:
+        mode = compute_scheduled_mode(spec.mode, spec.labels)
+        spec = evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None)
+        times = f"{quote_input(schedule.times)} in {schedule.time_zone}"
+        notes.insert(0, f"the service becomes a job that the cluster starts on the schedule {times}")
+    return spec, "; ".join(notes)
 
 
 def convert_cronjob_update(spec: ServiceSpec, stored: ServiceSpec) -> tuple[ServiceSpec, str]:
@@ -98,26 +147,34 @@ def convert_cronjob_update(spec: ServiceSpec, stored: ServiceSpec) -> tuple[Serv
     The schedule changes only if the labels do, so that an unrelated update keeps what `swarm svc update` has set.
     """
     old, new = parse_cronjob_labels(stored.labels), parse_cronjob_labels(spec.labels)
+    warnings = list_cronjob_warnings(spec.labels)
     if not isinstance(stored.mode, ReplicatedJob | GlobalJob):
         note = f"the labels {CRONJOB_LABEL_PREFIX}* have no effect, because the service is not a job: recreate it"
-        return spec, "" if new is None else note
+        return spec, "; ".join(warnings) if new is None else note
     if old is None and new is None and not any(key.startswith(CRONJOB_LABEL_PREFIX) for key in stored.labels):
-        return spec, ""
+        return spec, "; ".join(warnings)
     # `docker stack deploy` sends the file's mode again, which is usually replicated with zero replicas.
-    spec = evolve(spec, mode=compute_scheduled_mode(spec.mode, spec.labels), update=None, rollback=None)
+    # `docker service update` sends the job's mode, which must follow a changed `replicas` label.
+    mode = spec.mode
+    if (
+        new is not None
+        and isinstance(mode, ReplicatedJob)
+        and _parse_replicas(spec.labels) != _parse_replicas(stored.labels)
+    ):
+        mode = Replicated()
+    spec = evolve(spec, mode=compute_scheduled_mode(mode, spec.labels), update=None, rollback=None)
     if new == old:
-        # The job was created by an earlier release, or a user has removed its schedule. Neither asked for new runs.
-        note = (
-            f"the labels {CRONJOB_LABEL_PREFIX}* have no effect, because they are unchanged and the job has no schedule: "
-            f"set one with `swarm svc update {spec.name} --schedule`"
-        )
-        return spec, note if new is not None and stored.schedule is None else ""
+        if new is not None and stored.schedule is None:
+            # The job was created by an earlier release, or a user has removed its schedule. Neither asked for new runs.
+            warnings.append(
+                f"the labels {CRONJOB_LABEL_PREFIX}* have no effect, because they are unchanged and the job has no "
+                f"schedule: set one with `swarm svc update {spec.name} --schedule`"
+            )
+        return spec, "; ".join(warnings)
     if new is None:
-        return evolve(spec, schedule=None), "the job's schedule is removed"
+        return evolve(spec, schedule=None), "; ".join(["the job's schedule is removed", *warnings])
     converted, note = convert_cronjob_service(spec)
-    if stored.schedule is not None and converted.schedule is not None:
-        schedule = evolve(
-            converted.schedule, is_paused=stored.schedule.is_paused, deadline_s=stored.schedule.deadline_s
-        )
+    if stored.schedule is not None:
+        schedule = evolve(new, is_paused=stored.schedule.is_paused, deadline_s=stored.schedule.deadline_s)
         converted = evolve(converted, schedule=schedule)
     return converted, note

@@ -15,7 +15,7 @@ from signal import Signals
 from zoneinfo import ZoneInfo, available_timezones
 
 from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, SUBNET_PREFIX_LENGTH_MIN, find_pool_problem
-from swarm.model.cron.crontab import parse_cron_expression
+from swarm.model.cron.crontab import CronExpression, parse_cron_schedule
 from swarm.model.cron.runs import TIME_LIMIT_MAX_S, TIME_LIMIT_MIN_S
 from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
@@ -369,7 +369,8 @@ def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
     if not isinstance(spec.mode, ReplicatedJob | GlobalJob):
         yield "only jobs can have a schedule: use mode replicated-job or global-job"
     try:
-        if not parse_cron_expression(schedule.times, spec.name).is_satisfiable:
+        times = parse_cron_schedule(schedule.times, spec.name)
+        if isinstance(times, CronExpression) and not times.is_satisfiable:
             yield (
                 f"schedule {quote_input(schedule.times)} never fires: the day of the month does not occur in any "
                 "of the selected months"

@@ -27,7 +27,7 @@ class CronSchedule:
     """The cron schedule on which a job's runs start."""
 
     times: str
-    """The cron expression as the author wrote it: five crontab fields, or a nickname such as `@daily`."""
+    """The schedule as the author wrote it: crontab fields, a nickname such as `@daily`, or `@every` and a duration."""
     time_zone: str = UTC
     """The name of a time zone in the tz database."""
     overlap: OverlapPolicy = OverlapPolicy.SKIP

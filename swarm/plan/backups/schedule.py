@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
-from swarm.model.cron.crontab import parse_cron_expression, split_time_zone
+from swarm.model.cron.crontab import has_seconds_or_interval, parse_cron_expression, split_time_zone
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Volume
 from swarm.model.rules.validate import find_time_zone_problem
@@ -56,6 +56,11 @@ def find_schedule_problem(schedule: str) -> str:
     if len(schedule) > SCHEDULE_LENGTH_MAX:
         return f"schedule {quote_input(schedule)} is longer than {SCHEDULE_LENGTH_MAX} characters"
     zone, times = split_time_zone(schedule)
+    if has_seconds_or_interval(times):
+        return (
+            f"schedule {quote_input(times)} cannot be used for backups, which support neither seconds nor @every: "
+            "use five fields, as in 'H */6 * * *'"
+        )
     try:
         expression = parse_cron_expression(times, "")
     except ValueError as error:

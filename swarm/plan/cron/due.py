@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
-from swarm.model.cron.crontab import CronExpression, parse_cron_expression
+from swarm.model.cron.crontab import CronExpression, CronInterval, parse_cron_schedule
 from swarm.model.ids import Instant
 from swarm.model.specs import CronSchedule
 
@@ -23,11 +23,6 @@ recurs every 28 years and occasionally only after 40.
 CLOCK_FOLD_HOURS_MAX = 3
 """The maximum number of hours by which clocks can go back."""
 TIMESTAMP_MAX = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
-_HOUR_S = 3600
-_LOOKBACK_WINDOWS_S = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
-"""The successively larger windows, in seconds, in which to search backward for a job's last due time. For a frequent
-schedule, the first window suffices, so few due times are examined.
-"""
 
 
 @lru_cache(maxsize=64)
@@ -43,29 +38,44 @@ def load_time_zone(name: str) -> ZoneInfo:
 
 def find_next_due(schedule: CronSchedule, name: str, after: Instant) -> Instant | None:
     """Return the first time later than `after` at which the job called `name` is due, or None if it never is."""
-    times, zone = parse_cron_expression(schedule.times, name), load_time_zone(schedule.time_zone)
+    times, zone = parse_cron_schedule(schedule.times, name), load_time_zone(schedule.time_zone)
     if not 0 <= after < TIMESTAMP_MAX:
         return None
+    if isinstance(times, CronInterval):
+        return Instant((after // times.interval_s + 1.0) * times.interval_s)
+    # A minute that has already begun still counts if its last scheduled second is yet to come.
+    minute = _find_next_due_minute(times, zone, after - times.seconds[-1])
+    if minute is None:
+        return None
+    return Instant(next(minute + second for second in times.seconds if minute + second > after))
+
+
+def find_last_due(schedule: CronSchedule, name: str, after: Instant, now: Instant) -> Instant | None:
+    """Return the latest time in `(after, now]` at which the job was due, or None if there is none."""
+    # A binary search, because a schedule may have been due millions of times while the cluster was down.
+    # Invariant: there is no due time in `(upper, now]`.
+    last_due, upper = None, now
+    while (due := find_next_due(schedule, name, after)) is not None and due <= upper:
+        middle = Instant((due + upper) / 2)
+        later = find_next_due(schedule, name, middle)
+        if later is not None and later <= upper:
+            last_due = after = later
+        else:
+            last_due = after = due
+            upper = middle
+    return last_due
+
+
+def _find_next_due_minute(times: CronExpression, zone: ZoneInfo, after: float) -> float | None:
+    """Return the start of the first scheduled minute that begins later than `after`, or None."""
     local = datetime.fromtimestamp(after, zone)
     day, hours = local.date(), [hour for hour in times.hours if hour >= local.hour - CLOCK_FOLD_HOURS_MAX]
     for _ in range(DUE_TIME_SEARCH_DAYS_MAX):
         if times.matches_date(day.month, day.day, day.isoweekday() % 7):
             due = _find_first_due_time_on_day(times, zone, day, hours, after)
             if due is not None:
-                return Instant(due)
+                return due
         day, hours = day + timedelta(days=1), list(times.hours)
-    return None
-
-
-def find_last_due(schedule: CronSchedule, name: str, after: Instant, now: Instant) -> Instant | None:
-    """Return the latest time in `(after, now]` at which the job was due, or None if there is none."""
-    for window_s in (*_LOOKBACK_WINDOWS_S, now):
-        last_due = None
-        due = find_next_due(schedule, name, Instant(max(after, now - window_s)))
-        while due is not None and due <= now:
-            last_due, due = due, find_next_due(schedule, name, due)
-        if last_due is not None or now - window_s <= after:
-            return last_due
     return None
 
 

@@ -36,7 +36,7 @@ def test_x_schedule_makes_a_job(text: str, schedule: CronSchedule) -> None:
     ("text", "says"),
     [
         ("{time_zone: UTC}", "services.backup.x-schedule: the key `times` is required"),
-        ("0 0 3 * * *", "seconds are not supported"),
+        ("'@every day'", "needs a duration"),
         ("{times: '@daily', time_zone: Berlin}", "time zone 'Berlin' is not in the tz database"),
         ("{times: '@daily', when: now}", "unknown key"),
     ],
@@ -72,9 +72,14 @@ def test_disabled_swarm_cronjob_labels_are_ignored() -> None:
     assert stack.services[0].schedule is None and not stack.warnings
 
 
-def test_swarm_cronjob_schedule_with_seconds_is_rejected() -> None:
-    with pytest.raises(ComposeError, match="has a seconds field"):
-        stack_of("deploy: {labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: 30 0 3 * * *}}")
+def test_invalid_swarm_cronjob_schedule_is_rejected() -> None:
+    with pytest.raises(ComposeError, match="hour '25' is invalid"):
+        stack_of("deploy: {labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: 30 0 25 * * *}}")
+
+
+def test_swarm_cronjob_label_that_is_not_a_boolean_causes_a_warning() -> None:
+    stack = stack_of("deploy: {labels: [swarm.cronjob.enable=yes, swarm.cronjob.schedule=@daily]}")
+    assert stack.services[0].schedule is None and "'yes' counts as false" in stack.warnings[0]
 
 
 @pytest.mark.parametrize(

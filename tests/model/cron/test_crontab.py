@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.cron.crontab import CRON_NICKNAMES, CronExpression, parse_cron_expression
+from swarm.model.cron.crontab import CRON_NICKNAMES, CronExpression, parse_cron_expression, parse_cron_schedule
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import CronSchedule, ProcessSpec, ReplicatedJob, ServiceSpec, TaskSpec
 
@@ -20,6 +20,9 @@ EVERY = tuple(range(60))
         ("*/20 * * * *", "0,20,40 0-23/1 * * *"),
         ("5/20 * * * *", "5,25,45 */1 * * *"),
         ("0 0 * * fri-sun", "0 0 * * 0,5,6"),
+        ("0 0 * * sun-sun", "0 0 * * 0"),
+        ("0 0 * * 0-sun", "0 0 * * 0"),
+        ("0 0 3 * * *", "0 3 * * *"),
         ("0 0 * * 1/2", "0 0 * * 1,3,5"),
         ("0 0 * * 7/2", "0 0 * * sun"),
         ("@daily", "  0  0 * * * "),
@@ -53,9 +56,14 @@ def test_h_is_derived_from_the_service_name_and_stays_within_its_range() -> None
     [
         ("", "has 0 fields"),
         ("0 3 * *", "has 4 fields"),
-        ("0 0 3 * * *", "seconds are not supported"),
+        ("0 0 3 * * * 2027", "has 7 fields"),
+        ("60 0 3 * * *", "second '60' is invalid: expected 0 to 59"),
         ("@reboot", "'@reboot' is not a predefined schedule: use one of @yearly"),
-        ("@every 5m", "is not a predefined schedule"),
+        ("@every", "needs a duration"),
+        ("@every 5 minutes", "needs a duration"),
+        ("@every -5m", "needs a duration"),
+        ("@every 500ms", "between 1 second and 366 days"),
+        ("@every 367d", "between 1 second and 366 days"),
         ("60 * * * *", "minute '60' is invalid: expected 0 to 59"),
         ("0 24 * * *", "hour '24' is invalid: expected 0 to 23"),
         ("0 0 0 * *", "day of the month '0' is invalid: expected 1 to 31"),
@@ -74,7 +82,7 @@ def test_h_is_derived_from_the_service_name_and_stays_within_its_range() -> None
 )
 def test_invalid_schedule_is_rejected_with_a_reason(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=says):
-        parse_cron_expression(text, "web")
+        parse_cron_schedule(text, "web")
 
 
 @pytest.mark.parametrize(

@@ -22,8 +22,10 @@ def test_valid_schedule_is_accepted(text):
         ("0 0 30 2 *", "never fires"),
         ("TZ=Mars/Base 0 3 * * *", "not in the tz database"),
         ("0," * 300 + "0 * * * *", "longer than"),
+        ("@every 6h", "neither seconds nor @every"),
+        ("* 0 3 * * *", "neither seconds nor @every"),
     ],
-    ids=range(4),
+    ids=range(6),
 )
 def test_invalid_schedule_is_rejected(text, error):
     assert error in schedule.find_schedule_problem(text)

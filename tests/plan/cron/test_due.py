@@ -112,6 +112,19 @@ def test_last_due_time_is_found_quickly_after_years_without_a_leader() -> None:
     )
 
 
+@given(st.integers(1, 400_000), st.floats(0, 4e9), st.sampled_from(sorted(ZONES)))
+def test_interval_is_due_at_each_multiple_in_any_time_zone(interval_s: int, now: float, zone: str) -> None:
+    schedule = CronSchedule(f"@every {interval_s}s", zone)
+    due = find_next_due(schedule, "web", Instant(now))
+    assert due is not None and due % interval_s == 0 and due - interval_s <= now < due
+    assert find_last_due(schedule, "web", Instant(0), Instant(due + interval_s - 0.5)) == due
+
+
+def test_last_due_second_is_found_after_a_long_outage() -> None:
+    now = datetime(2027, 1, 1, 23, 30, tzinfo=UTC).timestamp()
+    assert find_last_due(CronSchedule("* * 0-22 * * *"), "web", Instant(1.0e9), Instant(now)) == now - 1801
+
+
 def test_hashed_schedule_spreads_services_over_the_day() -> None:
     found = {find_next_due(CronSchedule("H H * * *"), f"backup-{number}", Instant(1.8e9)) for number in range(200)}
     assert len(found) > 150

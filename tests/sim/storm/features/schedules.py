@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle
 
 from attrs import evolve
 
@@ -18,7 +19,8 @@ from swarm.testing.sim.machine import SimMachine
 from swarm.wire.messages.cron_runs import StartJobRun
 from tests.sim.storm.features.base import Action, Feature
 
-EVERY_MINUTE = "* * * * *"
+EVERY_MINUTE = ("* * * * *", "@every 1m", "0 * * * * *")
+"""Three spellings of one schedule."""
 
 
 class Schedules(Feature):
@@ -38,8 +40,8 @@ class Schedules(Feature):
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         if not is_job(spec) or self.draw.one_in(4):
             return evolve(spec, schedule=None)
-        overlap = self.draw.pick(list(OverlapPolicy))
-        return evolve(spec, schedule=CronSchedule(EVERY_MINUTE, overlap=overlap, is_paused=self.draw.one_in(6)))
+        overlap, times = self.draw.pick(list(zip(OverlapPolicy, cycle(EVERY_MINUTE))))
+        return evolve(spec, schedule=CronSchedule(times, overlap=overlap, is_paused=self.draw.one_in(6)))
 
     def actions(self) -> Sequence[Action]:
         return (self.start_run, self.change_without_run)
