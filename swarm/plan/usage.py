@@ -184,6 +184,8 @@ def _get_metric_sample(
         spec = view.spec_of(task)
         most = 0.0 if spec is None else get_utilization_baseline(view, task, spec, metric.measure)
         used = reported_usage.usage.cpus if metric.measure is MetricKind.CPU else reported_usage.usage.memory_bytes
+        if metric.measure is MetricKind.MEMORY and not used:
+            return None  # the node does not measure memory; a sample of 0% would scale the service down
         return MetricSample(100 * used / most, reported_usage.at) if most else None
     return reported_usage.answers[metric_index] if metric_index < len(reported_usage.answers) else None
 

@@ -124,6 +124,14 @@ def test_utilization_is_relative_to_limit_then_reservation_then_core_or_node(
     )
 
 
+def test_task_on_a_node_without_memory_accounting_has_only_a_cpu_sample() -> None:
+    world = make_autoscaled_world(ScaleMetric(MetricKind.CPU, 70), ScaleMetric(MetricKind.MEMORY, 70))
+    tracker = UsageTracker()
+    tracker.record_usage([TaskUsage(world.running()[0].id, 0.5, 0)], 7.0)
+    found = collect_metric_samples(world.store, world.service(), tracker, Instant(world.now + WARMUP_S))
+    assert found == [[MetricSample(50.0, 7.0), None], [None, None]]
+
+
 def test_sample_applies_only_to_its_own_metric_and_a_running_task() -> None:
     world, known = (
         make_autoscaled_world(ScaleMetric(MetricKind.COMMAND, 5, "queue"), ScaleMetric(MetricKind.COMMAND, 5, "new")),

@@ -81,9 +81,12 @@ def parse_stats_line(line: bytes, now: float) -> TaskResourceUsage | None:
     """Parse one line of the engine's stats stream. Return None if it has no usage data, as for an exited container."""
     try:
         stats: dict[str, Any] = json.loads(line)
-        memory = stats["memory_stats"]
-        cpu_s, used = stats["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9, int(memory["usage"])
-    except (ValueError, KeyError, TypeError):
+        # The engine leaves `usage` out if the kernel does no memory accounting, which is Raspberry Pi OS's default.
+        memory = stats.get("memory_stats") or {}
+        cpu_s, used = stats["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9, int(memory.get("usage", 0))
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return None
+    if not cpu_s and not used:
         return None
     details = memory.get("stats") or {}
     idle = next((int(details[name]) for name in _INACTIVE_FILE_KEYS if name in details), 0)
