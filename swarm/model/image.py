@@ -36,6 +36,7 @@ _DIGEST_PATTERN = re.compile(r"(?:sha256:[0-9a-f]{64}|sha384:[0-9a-f]{96}|sha512
 """The pattern of a digest whose algorithm engines can verify. Only lowercase hex digits are valid."""
 _HUB_PREFIX_PATTERN = re.compile(r"\A(?:(?:index\.)?docker\.io/)?(?:library/)?")
 """The prefix that the Docker client omits from the names of Docker Hub images."""
+_REGISTRY_PORT_PATTERN = re.compile(r":[0-9]+(?=/)")
 _IMAGE_ID_PATTERN = re.compile(r"(?:sha256:)?[0-9a-f]{64}\Z")
 
 
@@ -97,13 +98,30 @@ def list_registry_digests(description: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple([str(reference).rpartition("@")[2] for reference in description.get("RepoDigests") or ()])
 
 
-def is_locally_built(description: Mapping[str, Any]) -> bool | None:
-    """Return whether an image was built or loaded in the engine that describes it, or None if the engine does not say."""
-    digests = list_registry_digests(description)
-    if not digests or (description.get("Identity") or {}).get("Build"):
+def is_locally_built(name: str, description: Mapping[str, Any]) -> bool | None:
+    """Return whether `name` refers to an image that was built, loaded or tagged in an engine, given the engine's inspect
+    result for that name. Return None if the engine does not say.
+
+    A name belongs to a registry only if the engine has pulled the image from, or pushed it to, that very repository.
+    Other repositories prove nothing about who owns the name. They include the loopback registry through which nodes
+    share images, and the source of an image that was renamed with `docker tag`.
+    """
+    repository = _get_repository(name)
+    if identity := description.get("Identity"):
+        # Engine 29.2 or later with the containerd store. `Pull` also lists the repositories that were pushed to.
+        sources = {_get_repository(str(source.get("Repository"))) for source in identity.get("Pull") or ()}
+        # containerd records a registry without its port.
+        return bool(identity.get("Build")) or _get_repository(_REGISTRY_PORT_PATTERN.sub("", repository)) not in sources
+    references = [str(item) for item in description.get("RepoDigests") or () if _get_repository(item) == repository]
+    if not references:
         return True
-    # With the containerd store, even a built image has a digest, which equals its ID. Only `Identity` could tell.
-    return None if description["Id"] in digests and "Identity" not in description else False
+    # With the containerd store, every name has a digest, even that of a built image. The digest equals the image's ID.
+    return None if any(reference.endswith(f"@{description['Id']}") for reference in references) else False
+
+
+def _get_repository(image: str) -> str:
+    """Return a reference without its tag and digest, as the Docker client shows it."""
+    return to_familiar_name(image.partition("@")[0]).rpartition(":")[0]
 
 
 def _find_reference_syntax_error(image: str) -> str | None:

@@ -13,6 +13,7 @@ from swarm.model.image import (
     format_image_name,
     get_registry_host,
     is_immutable_reference,
+    is_locally_built,
     to_familiar_name,
 )
 
@@ -129,3 +130,37 @@ def test_registry_is_extracted_from_a_reference(image: str, registry: str) -> No
 )
 def test_one_image_has_one_familiar_name(image: str, name: str) -> None:
     assert to_familiar_name(image) == to_familiar_name(name) == name
+
+
+@pytest.mark.parametrize(
+    ("name", "pulled_from", "expected"),
+    [
+        ("shop/api", ["127.0.0.1/images"], True),  # loaded and then shared, or fetched from another node
+        ("shop/api:2", ["docker.io/library/nginx"], True),  # renamed with `docker tag`
+        ("shop/api", ["127.0.0.1/images", "docker.io/shop/api"], False),
+        ("nginx:1.27", ["docker.io/library/nginx"], False),
+        ("localhost:5000/api:2", ["localhost/api"], False),
+        ("registry:5000/api", ["docker.io/registry/api"], False),  # without its port, the host looks like a user name
+    ],
+)
+def test_identity_counts_only_the_repository_of_the_name(name: str, pulled_from: list[str], expected: bool) -> None:
+    identity = {"Pull": [{"Repository": repository} for repository in pulled_from]}
+    description = {"Id": f"sha256:{HEX}", "RepoDigests": [f"{name}@sha256:{HEX}"], "Identity": identity}
+    assert is_locally_built(name, description) is expected
+    assert is_locally_built(name, description | {"Identity": {**identity, "Build": [{"Ref": "x"}]}}) is True
+
+
+@pytest.mark.parametrize(
+    ("references", "expected"),
+    [
+        ([], True),
+        (["nginx@sha256:manifest"], True),  # renamed with `docker tag`
+        (["127.0.0.1:4244/images@sha256:manifest"], True),  # being shared right now
+        (["localhost/shop/api@sha256:manifest"], True),  # built by Podman
+        (["nginx@sha256:manifest", "shop/api@sha256:other"], False),
+        (["docker.io/shop/api@sha256:manifest"], False),  # pulled by Podman
+        (["shop/api@sha256:id"], None),  # the containerd store, whatever the origin
+    ],
+)
+def test_digests_count_only_for_the_repository_of_the_name(references: list[str], expected: bool | None) -> None:
+    assert is_locally_built("shop/api:2", {"Id": "sha256:id", "RepoDigests": references}) is expected

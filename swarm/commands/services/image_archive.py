@@ -57,7 +57,7 @@ def find_local_image(name: str) -> LocalImage | None:
         str(description["Id"]),
         tuple((description.get("RootFS") or {}).get("Layers") or ()),
         Platform(str(description.get("Architecture") or ""), str(description.get("Os") or "")),
-        ImageOrigin(is_locally_built(description), list_registry_digests(description)),
+        ImageOrigin(is_locally_built(name, description), list_registry_digests(description)),
         "Descriptor" in description or description["Id"] in list_registry_digests(description),
     )
 

@@ -16,7 +16,7 @@ from typing import Any
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.model.image import PINNED_IMAGE_HOST, to_familiar_name
+from swarm.model.image import PINNED_IMAGE_HOST, is_locally_built, to_familiar_name
 
 _INTERNAL_NAME_PATTERN = re.compile(rf"{re.escape(PINNED_IMAGE_HOST)}/|127\.0\.0\.1:[0-9]+/images[:@]|<none>")
 """Matches the internal image names that a node assigns for transfers. These names do not indicate an image's owner or
@@ -53,13 +53,11 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
 
 
 async def is_local_tag(engine: Engine, image: str) -> bool:
-    """Return True if `image` is the tag of an image that was built or loaded on this host. Pulling such a tag would
-    reassign it to a different image.
+    """Return True if `image` is the tag of an image that may have been built or loaded on this host. Pulling such a tag
+    would reassign it to a different image.
     """
     image_info = None if "@" in image else await engine.find("image", image)
-    return image_info is not None and (
-        not _list_registry_digests(image_info) or bool((image_info.get("Identity") or {}).get("Build"))
-    )
+    return image_info is not None and is_locally_built(image, image_info) is not False
 
 
 def _list_image_names(image_info: Mapping[str, Any], key: str) -> list[str]:

@@ -149,7 +149,7 @@ class ImageTransfer:
         description = await self._inspect_image(name)
         shared = await self._find_shared_image(str(description["Id"]))
         return ImageProvenance(
-            is_locally_built(description), list_registry_digests(description), shared.digest if shared else ""
+            is_locally_built(name, description), list_registry_digests(description), shared.digest if shared else ""
         )
 
     async def _push_image(self, image_id: str, on_progress: OnProgress) -> str:

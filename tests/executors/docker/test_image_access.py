@@ -84,6 +84,16 @@ async def test_tag_of_a_local_image_is_never_pulled(engine: Engine, blog_id: str
         )  # a pull would fail: nothing listens there
 
 
+@pytest.mark.parametrize("identity", [None, {"Pull": [{"Repository": "127.0.0.1/images"}]}])
+async def test_tag_of_an_image_loaded_into_the_containerd_store_is_never_pulled(identity: object) -> None:
+    async def find(kind: str, name: str) -> dict[str, Any]:
+        return {"Id": "sha256:id", "RepoDigests": ["shop/api@sha256:id"], "Identity": identity}
+
+    engine = cast(Engine, SimpleNamespace(find=find))  # has no method that could pull
+    async with trio.open_nursery() as nursery:
+        assert await ImagePuller(engine).pull("shop/api", "", nursery) is None
+
+
 @pytest.mark.parametrize(
     ("digest", "is_in_registry", "is_permitted"),
     [("sha256:manifest", False, True), ("sha256:id", True, True), ("sha256:id", False, False)],
