@@ -18,7 +18,7 @@ from typing import Any, NoReturn, TypeVar
 from attrs import evolve, frozen
 
 from swarm.commands.common import output
-from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
+from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most, read_first_line
 from swarm.model.text.durations import parse_duration_s
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME, ENVIRONMENT_CONTEXT, LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
@@ -294,7 +294,7 @@ def read_secret(text: str | None, env_var: str, flag: str) -> str | None:
     if not text:
         exit_with_usage_error(f"{flag} is empty; use {flag} -, @FILE or {env_var}")
     if text == "-":
-        secret = sys.stdin.readline(SECRET_BYTES_MAX).strip()
+        secret = read_secret_from_stdin(f"{flag} -")
     elif text.startswith("@"):
         try:
             secret = read_at_most(text[1:], SECRET_BYTES_MAX).decode().strip()
@@ -309,3 +309,24 @@ def read_secret(text: str | None, env_var: str, flag: str) -> str | None:
     if not secret:
         exit_with_usage_error(f"{flag} {text}: the input is empty")
     return secret
+
+
+def read_secret_from_stdin(flag: str, *, is_multiline: bool = False) -> str:
+    """Read a secret from standard input, without surrounding whitespace. Exit with a usage error if it is too long or
+    is not text.
+
+    The secret is the first line. With `is_multiline`, it is the whole input, unless it is typed at a terminal.
+    """
+    with report_usage_errors(flag):
+        if is_multiline and not sys.stdin.isatty():
+            data = read_at_most("-", SECRET_BYTES_MAX)
+        else:
+            # Existing backups are encrypted with the first line of such input, so further lines must never count.
+            data, has_more = read_first_line(SECRET_BYTES_MAX)
+            if has_more:
+                output.note(f"warning: {flag} uses only the first line of standard input; @FILE uses the whole file")
+    try:
+        # Decode as `sys.stdin` does, so that the same bytes always give the same passphrase.
+        return data.decode(sys.stdin.encoding, sys.stdin.errors or "strict").strip()
+    except UnicodeDecodeError:
+        exit_with_usage_error(f"{flag}: the input is not {sys.stdin.encoding} text")

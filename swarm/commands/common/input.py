@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from io import BufferedReader
 from pathlib import Path
+from typing import cast
 
 SECRET_BYTES_MAX = 64 * 1024
 """The maximum size of a secret. Tokens and passphrases are single lines, and registry credentials a few kilobytes."""
@@ -26,6 +28,21 @@ def read_at_most(source: str, bytes_max: int) -> bytes:
     if len(data) > bytes_max:
         raise ValueError(f"the input has more than {bytes_max} bytes")
     return data
+
+
+def read_first_line(bytes_max: int) -> tuple[bytes, bool]:
+    """Return the first line of standard input, and whether more text had already arrived with it.
+
+    This does not wait for the end of the input, because the writer may keep its end of a pipe open. Raises
+    `ValueError` if the line has more than `bytes_max` bytes.
+    """
+    stream, data = cast("BufferedReader", sys.stdin.buffer), b""
+    while b"\n" not in data and len(data) <= bytes_max and (chunk := stream.read1(bytes_max)):
+        data += chunk
+    line, _, rest = data.partition(b"\n")
+    if len(line) > bytes_max:
+        raise ValueError(f"the input has more than {bytes_max} bytes")
+    return line, bool(rest.strip())
 
 
 def describe_read_error(error: OSError | ValueError) -> str:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from functools import partial
 from getpass import getpass
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail
-from swarm.commands.common.input import SECRET_BYTES_MAX
+from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail, read_secret_from_stdin
 from swarm.commands.common.listing import Listing
 from swarm.model.image import find_image_problem
+from swarm.model.image import get_registry_host as get_image_registry_host
 from swarm.model.states import FileKind
 from swarm.plan.images.registry_credentials import (
     DOCKER_HUB,
@@ -32,6 +33,9 @@ COMMAND_TIMEOUT_S = 90.0
 USER_LABEL = REGISTRY_USER_LABEL
 DOCKER_HUB_AUTH_URL = "https://index.docker.io/v1/"
 """The registry address that the engine uses for Docker Hub logins."""
+_URL_SCHEME_PATTERN = re.compile(r"\Ahttps?://")
+_API_ROOT_PATHS = ("", "v1", "v2")
+"""The paths of a registry's URL that name no repository."""
 
 
 def login(context: Context, registry: str, username: str | None, *, password_stdin: bool, command: str) -> None:
@@ -77,19 +81,26 @@ def _store_login(context: Context, host: str, login: RegistryLogin) -> None:
 
 
 def _parse_registry_host(registry: str) -> str:
-    """Return the registry's canonical host name. Exit with a usage error if `registry` is not a valid registry address."""
-    problem = find_image_problem(f"{registry}/image")
-    host = DOCKER_HUB if registry in (DOCKER_HUB, DOCKER_HUB_AUTH_URL) else get_registry_host(f"{registry}/image")
-    if problem or "/" in registry or (host == DOCKER_HUB and registry != DOCKER_HUB):
+    """Return the canonical host name of a registry that is given as HOST[:PORT] or as a URL. Exit with a usage error if
+    it is neither.
+    """
+    address, _, path = _URL_SCHEME_PATTERN.sub("", registry).partition("/")
+    image = f"{address}/image"
+    # A single word such as `ghcr` is a valid start of an image name, but it names a user on Docker Hub.
+    if find_image_problem(image) or not get_image_registry_host(image):
         exit_with_usage_error(
             f"{registry!r} is not a registry: use its HOST[:PORT], as in ghcr.io, or docker.io for Docker Hub"
         )
+    host = get_registry_host(image)
+    if path.strip("/") not in _API_ROOT_PATHS:
+        output.note(f"note: the path /{path} is ignored; a login applies to all of {host}")
     return host
 
 
 def _read_password(host: str, *, stdin: bool) -> str:
     if stdin:
-        password = sys.stdin.readline(SECRET_BYTES_MAX).strip()
+        # A password can span lines: that of Google's registries is a JSON key file.
+        password = read_secret_from_stdin("--password-stdin", is_multiline=True)
     elif sys.stdin.isatty():
         password = getpass("Password: ")
     else:

@@ -110,7 +110,7 @@ def test_target_is_not_added_if_nobody_reads_the_password(leader: Leader, monkey
 
 @pytest.mark.parametrize("flag", ["--password @password", "--password -", ""])
 def test_given_password_is_sent_and_not_shown(leader: Leader, monkeypatch: pytest.MonkeyPatch, flag: str) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO("canary-password\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"canary-password\n")))
     monkeypatch.setenv("SWARM_BACKUP_PASSWORD", "is-not-the-one" if flag else "canary-password")
     assert leader.run(f"{ADD} {flag} --cluster-keep all --check-schedule none --format json", TARGET) == 0
     (request,) = leader.requests
