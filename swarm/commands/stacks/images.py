@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import StrEnum
 
 from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.compose.scope import qualify_name
 from swarm.commands.compose.stack import Stack
 from swarm.commands.services.image_digests import (
     ImageFrom,
@@ -32,6 +37,10 @@ from swarm.wire.messages.control import UpdateService
 
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
+COMPOSE_INCLUDE_VERSION = (2, 20)
+"""The Compose release that added `include`. An override file is harmless before it, but can conflict with an included
+service. Default image names have had their present form since before this release.
+"""
 STDERR_FD = 2
 """The destination of the builder's output. Standard output is reserved for the result, which may be JSON."""
 LOGIN_CHECK_TIMEOUT_S = 20.0
@@ -160,27 +169,58 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
         return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
-def build_images(stack: str, files: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
     """Build the stack's images under the names that the stack expects. Exit with an error if that fails.
 
     `environment` holds the variables that the files were read with, if they differ from this process's.
     """
     if "standard input" in files:
         exit_with_error("--build needs a file: standard input has already been read")
-    command = [
-        *_find_compose_command(),
-        "-p",
-        stack.lower(),
-        *(word for file in files for word in ("-f", file)),
-        "build",
-    ]
-    output.note(f"$ {' '.join(command)}")
-    # A provenance attestation holds the time of the build. With the containerd store, it would give an unchanged image a
-    # new digest, and every deploy on a node would replace the tasks.
-    environment = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **(os.environ if environment is None else environment)}
-    done = subprocess.run(command, check=False, env=environment, stdout=STDERR_FD)
+    environment = {
+        # A provenance attestation holds the time of the build. With the containerd store, it would give an unchanged
+        # image a new digest, and every deploy on a node would replace the tasks.
+        "BUILDX_NO_DEFAULT_ATTESTATIONS": "1",
+        **(os.environ if environment is None else environment),
+        # In compatibility mode, Compose names an image `shop_web`, and an older `shop-web` would be deployed.
+        "COMPOSE_COMPATIBILITY": "false",
+    }
+    compose = _find_compose_command()
+    with _write_image_name_override(stack, compose) as overrides:
+        file_options = (word for file in (*files, *overrides) for word in ("-f", file))
+        command = [*compose, "-p", stack.name.lower(), *file_options, "build"]
+        output.note(f"$ {' '.join(command)}")
+        done = subprocess.run(command, check=False, env=environment, stdout=STDERR_FD)
     if done.returncode:
         exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
+
+
+@contextmanager
+def _write_image_name_override(stack: Stack, compose: Sequence[str]) -> Iterator[tuple[str, ...]]:
+    """Yield a temporary Compose file that spells out the default image names, or no file if Compose needs none.
+
+    Compose 1 and the first releases of Compose 2 name a build `shop_web` instead of `shop-web`. The file is
+    preferred to tagging the result, because the build then leaves an unrelated image named `shop_web` alone.
+    """
+    services = {}
+    for spec in stack.services:
+        image = get_container(spec).image
+        key = image.removeprefix(f"{stack.name.lower()}-")
+        if spec.name in stack.built and key != image and qualify_name(stack.name, key) == spec.name:
+            services[key] = {"image": image}
+    if not services or not _is_old_compose(compose):
+        yield ()
+        return
+    with tempfile.NamedTemporaryFile("w", prefix="swarm-image-names-", suffix=".json") as file:
+        json.dump({"services": services}, file)
+        file.flush()
+        yield (file.name,)
+
+
+def _is_old_compose(compose: Sequence[str]) -> bool:
+    """Return True if Compose reports a version before `COMPOSE_INCLUDE_VERSION`."""
+    done = subprocess.run([*compose, "version", "--short"], capture_output=True, check=False)
+    version = re.match(rb"v?(\d+)\.(\d+)", done.stdout)
+    return version is not None and (int(version[1]), int(version[2])) < COMPOSE_INCLUDE_VERSION
 
 
 def _find_compose_command() -> tuple[str, ...]:

@@ -100,7 +100,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     sources = load_compose_files(files, environment)
     stack = _load_stack(name, sources, environment)
     if options.build and should_build(context, plan=options.plan):
-        build_images(name, [file.name for file in sources], environment)
+        build_images(stack, [file.name for file in sources], environment)
     services = [view.service for view in context.ask(ListServices())]
     declaration = pin_images(
         context,

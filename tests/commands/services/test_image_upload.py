@@ -18,7 +18,7 @@ from attrs import evolve
 
 from swarm.commands.common.context import Context
 from swarm.commands.compose.source.files import ComposeFile
-from swarm.commands.compose.stack import read_stack
+from swarm.commands.compose.stack import Stack, read_stack
 from swarm.commands.services import image_archive as archive
 from swarm.commands.services import image_upload as upload
 from swarm.commands.services.image_archive import ImageArchive, LocalImage
@@ -66,7 +66,7 @@ def uploaded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def list_digests(text: str, resolve: ResolveImagePolicy, *, build: bool, plan: bool = False) -> list[str]:
-    stack = read_stack("shop", [ComposeFile("compose.yaml", text, "/")], {}, lambda *_: b"")
+    stack = read_shop(text)
     pinned = pin_images(Login("context:test"), stack, [], resolve=resolve, with_auth=False, build=build, plan=plan)
     return [get_container(spec).image.partition("@")[2] for spec in pinned.services]
 
@@ -207,11 +207,37 @@ def test_unreachable_engine_is_reported_before_an_earlier_build_is_used(
     assert ("warning: this machine's images are not used" in capsys.readouterr().err) is has_engine
 
 
+def read_shop(text: str) -> Stack:
+    return read_stack("shop", [ComposeFile("compose.yaml", text, "/")], {}, lambda *_: b"")
+
+
+@pytest.mark.parametrize(
+    ("version", "is_old"), [("1.29.2", True), ("v2.6.0", True), ("2.26.1-4", False), ("dev", False)]
+)
+def test_old_compose_is_told_the_default_image_names(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, version: str, is_old: bool
+) -> None:
+    script = f"""
+        if [ "$1" = version ]; then echo {version}; exit; fi
+        echo "$COMPOSE_COMPATIBILITY" >{tmp_path}/seen
+        if [ "$5" = -f ]; then cat "$6" >>{tmp_path}/seen; fi
+    """
+    monkeypatch.setattr(stack_images, "_find_compose_command", lambda: ("/bin/sh", "-c", script, "compose"))
+    stack = read_shop("services: {web.v2: {build: .}, api: {build: ., image: api}, db: {image: shop-db}}")
+    stack_images.build_images(stack, ["compose.yaml"], {"COMPOSE_COMPATIBILITY": "true"})
+    override = [json.dumps({"services": {"web.v2": {"image": "shop-web.v2"}}})]
+    assert (tmp_path / "seen").read_text().splitlines() == ["false", *(override if is_old else [])]
+
+
 @pytest.mark.parametrize("setting", [None, "0"])
 def test_build_omits_the_default_attestations_unless_the_user_decides(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, setting: str | None
 ) -> None:
     script = f"import os; open('{tmp_path}/seen', 'w').write(os.environ['BUILDX_NO_DEFAULT_ATTESTATIONS'])"
     monkeypatch.setattr(stack_images, "_find_compose_command", lambda: (sys.executable, "-c", script))
-    stack_images.build_images("shop", [], {} if setting is None else {"BUILDX_NO_DEFAULT_ATTESTATIONS": setting})
+    stack_images.build_images(
+        read_shop("services: {web: {image: web}}"),
+        [],
+        {} if setting is None else {"BUILDX_NO_DEFAULT_ATTESTATIONS": setting},
+    )
     assert (tmp_path / "seen").read_text() == (setting or "1")
