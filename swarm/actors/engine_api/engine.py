@@ -34,6 +34,8 @@ from swarm.http.values import (
 
 CHUNK_BYTES = 64 * 1024
 ENGINE_REQUEST_TIMEOUT_S = 10.0
+REMOTE_VERSIONS_LIFETIME_S = 10.0
+"""Seconds for which the API versions of another node's engine are cached. The engine may be upgraded at any time."""
 NO_ENGINE_REJECTION = HttpRejection(404, "not supported: no Docker Engine is responding on this node")
 """The response when this node has no engine.
 
@@ -124,12 +126,20 @@ class EngineBackend:
         return response
 
     async def negotiate_target(self, request: HttpRequest) -> str:
-        """Return the request target, adjusted to an API version that the engine supports. If the engine's API version
-        is not known yet, ping the engine first.
+        """Return the request target, adjusted to an API version that the engine supports."""
+        if request.version is None:
+            return request.target
+        version = await self._negotiate_version(request.version)
+        return request.target.replace(format_api_version(request.version), format_api_version(version), 1)
+
+    async def _negotiate_version(self, version: ApiVersion) -> ApiVersion:
+        """Return the API version in which to forward a request. If the engine's version is not known yet, ping it first.
+
+        A version that is too old is kept. The client has been told this engine's minimum, so the engine refuses it.
         """
-        if self.api_version is None and request.version is not None:
+        if self.api_version is None:
             await self.ask("GET", "/_ping")
-        return clamp_target_version(request, self.api_version)
+        return min(version, self.api_version or version)
 
     async def route_create_request(
         self, request: HttpRequest, cluster_handler: Handler, is_cluster_request: Callable[[dict[str, Any]], bool]
@@ -150,8 +160,7 @@ class EngineBackend:
 
     async def hand_over(self, request: HttpRequest, body: bytes | None = None) -> HandlerResult:
         """Hand the client's connection over to the engine. `body` is the request body if it has already been read."""
-        # Called only to learn the engine's API version, which the request head depends on.
-        await self.negotiate_target(request)
+        target = await self.negotiate_target(request)
         stream = await self._dial()
         if stream is None:
             return NO_ENGINE_REJECTION
@@ -159,7 +168,7 @@ class EngineBackend:
         async def proxy_connection(client: HijackedConnection) -> None:
             async with stream:
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                    await stream.send_all(build_request_head(request, self.api_version, body) + (body or b""))
+                    await stream.send_all(build_request_head(request, target, body) + (body or b""))
                     await _splice(client, stream, is_upgraded=_is_upgrade(request))
 
         return ConnectionTakeover(proxy_connection)
@@ -173,7 +182,7 @@ class EngineBackend:
         body = await request.body.read()
         if isinstance(body, HttpRejection):
             return body
-        await self.negotiate_target(request)
+        target = await self.negotiate_target(request)
         stream = await self._dial()
         if stream is None:
             return NO_ENGINE_REJECTION
@@ -181,7 +190,7 @@ class EngineBackend:
         async def proxy_connection(client: HijackedConnection) -> None:
             async with stream:
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                    await stream.send_all(build_request_head(request, self.api_version, body) + body)
+                    await stream.send_all(build_request_head(request, target, body) + body)
                     is_attached = (
                         has_stdin and await _relay_response_status(stream, client) in _EXEC_STARTED_HTTP_STATUSES
                     )
@@ -205,6 +214,28 @@ class EngineBackend:
         async with aclosing(read_chunks()) as chunks:
             got = await self.ask(request.method, await self.negotiate_target(request), headers, chunks, timeout_s=None)
         return got.response if isinstance(got, EngineResponse) else got
+
+
+class RemoteEngineBackend(EngineBackend):
+    """The backend for another node's engine, whose range of API versions the client does not know.
+
+    A client negotiates its version with this node's engine. The other engine may not accept it: Engine 24 offers at
+    most API 1.43, and Engines 29.0 to 29.2 require 1.44. The version is therefore raised as well as lowered.
+    """
+
+    def __init__(self, dial: EngineDialer) -> None:
+        super().__init__(dial)
+        self._api_version_min: ApiVersion | None = None
+        self._versions_expire_at = -math.inf
+
+    async def _negotiate_version(self, version: ApiVersion) -> ApiVersion:
+        if trio.current_time() >= self._versions_expire_at:
+            # Unlike `/_ping`, this also reports the minimum. The maximum is in the header of every response.
+            about = await self.get_json("/version")
+            if isinstance(about, dict):
+                self._api_version_min = parse_api_version(str(about.get("MinAPIVersion")))
+                self._versions_expire_at = trio.current_time() + REMOTE_VERSIONS_LIFETIME_S
+        return max(min(version, self.api_version or version), self._api_version_min or (0, 0))
 
 
 @frozen
@@ -234,16 +265,7 @@ async def _relay_response_status(engine: trio.abc.HalfCloseableStream, client: H
     return start.partition(b" ")[2][:3]
 
 
-def clamp_target_version(request: HttpRequest, engine_version: ApiVersion | None) -> str:
-    """Return the request target. If the target's API version is newer than the engine supports, lower it to the
-    engine's version.
-    """
-    if request.version is None or engine_version is None or request.version <= engine_version:
-        return request.target
-    return request.target.replace(format_api_version(request.version), format_api_version(engine_version), 1)
-
-
-def build_request_head(request: HttpRequest, engine_version: ApiVersion | None, body: bytes | None = None) -> bytes:
+def build_request_head(request: HttpRequest, target: str, body: bytes | None = None) -> bytes:
     """Build the request line and headers to send to the engine. If `body` is given, its length replaces the client's.
 
     The engine is told to close the connection after its response, even if it refuses an upgrade.
@@ -251,7 +273,7 @@ def build_request_head(request: HttpRequest, engine_version: ApiVersion | None, 
     dropped = {"connection"}
     if body is not None:
         dropped |= {"content-length", "transfer-encoding", "expect"}
-    lines = [f"{request.method} {clamp_target_version(request, engine_version)} HTTP/1.1"]
+    lines = [f"{request.method} {target} HTTP/1.1"]
     lines += [f"{name}: {value}" for name, value in request.headers if name.lower() not in dropped]
     lines.append("Connection: Upgrade, close" if _is_upgrade(request) else "Connection: close")
     if body is not None:

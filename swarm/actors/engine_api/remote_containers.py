@@ -16,7 +16,7 @@ from attrs import define, evolve, field
 
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.engine_api.cluster.client import ClusterClient
-from swarm.actors.engine_api.engine import EngineBackend, EngineResponse
+from swarm.actors.engine_api.engine import EngineBackend, EngineResponse, RemoteEngineBackend
 from swarm.actors.exec.exec import resolve_exec_task
 from swarm.actors.exec.tunnel import dial_remote_engine
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest
@@ -92,7 +92,7 @@ class RemoteContainers:
         node = self.cluster.node
         if node_id == node.node_id:
             return self.own
-        return self._backends.setdefault(node_id, EngineBackend(partial(dial_remote_engine, node, node_id)))
+        return self._backends.setdefault(node_id, RemoteEngineBackend(partial(dial_remote_engine, node, node_id)))
 
     async def find_task(self, name: str) -> Task | None:
         """Return the running container task with this name or container ID. Return None if there is no such task, or if

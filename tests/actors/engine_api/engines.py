@@ -53,8 +53,10 @@ class FakeEngine:
 
 
 @asynccontextmanager
-async def open_fake_engine(fake: FakeEngine) -> AsyncGenerator[EngineBackend, None]:
-    """Yield an `EngineBackend` that is connected to the fake engine."""
+async def open_fake_engine(
+    fake: FakeEngine, backend: type[EngineBackend] = EngineBackend
+) -> AsyncGenerator[EngineBackend, None]:
+    """Yield a `backend` that is connected to the fake engine."""
     server = HttpServer(fake.answer)
     async with trio.open_nursery() as nursery:
 
@@ -63,7 +65,7 @@ async def open_fake_engine(fake: FakeEngine) -> AsyncGenerator[EngineBackend, No
             nursery.start_soon(server.serve_connection, theirs)
             return ours
 
-        yield EngineBackend(dial)
+        yield backend(dial)
         nursery.cancel_scope.cancel()
 
 

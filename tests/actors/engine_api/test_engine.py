@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import pytest
 import trio
+import trio.testing
 
-from swarm.actors.engine_api.engine import EngineBackend, build_request_head
+from swarm.actors.engine_api.engine import (
+    REMOTE_VERSIONS_LIFETIME_S,
+    EngineBackend,
+    RemoteEngineBackend,
+    build_request_head,
+)
 from swarm.actors.engine_api.versions import API_VERSION_MAX, check_api_version
 from swarm.http.values import (
     ConnectionTakeover,
@@ -32,6 +38,24 @@ async def test_large_body_reaches_the_engine_and_the_response_reaches_the_client
         got = await client.ask("POST", "/v1.47/images/load", b"x" * 3_000_000)
     assert (got.status, got.body) == (200, b"(1, 41) 3000000")
     assert got.headers["connection"] == "close"  # the next request may be for a cluster route
+
+
+async def test_request_to_another_node_is_sent_in_a_version_that_its_engine_accepts(
+    mock_clock: trio.testing.MockClock,
+) -> None:
+    fake = FakeEngine({"/version": {"MinAPIVersion": "1.12"}}, "1.41")
+
+    async def forward(version: str) -> str:
+        async with connect_to_handler(engine.hand_over) as client:
+            await client.ask("POST", f"/v{version}/exec/x/start", b"{}")
+        return fake.asked[-1].removeprefix("POST /v").removesuffix("/exec/x/start")
+
+    async with open_fake_engine(fake, RemoteEngineBackend) as engine:
+        assert [await forward(version) for version in ("1.30", "1.47")] == ["1.30", "1.41"]
+        fake.version, fake.answers["/version"] = "1.53", {"MinAPIVersion": "1.44"}  # upgraded to Engine 29.2
+        mock_clock.jump(REMOTE_VERSIONS_LIFETIME_S)
+        assert [await forward(version) for version in ("1.41", "1.47")] == ["1.44", "1.47"]
+    assert fake.asked.count("GET /version") == 2
 
 
 async def test_upgraded_connection_supports_half_close() -> None:
@@ -97,7 +121,7 @@ async def test_engine_route_returns_404_without_an_engine() -> None:
 
 def test_buffered_body_is_forwarded_with_a_content_length() -> None:
     asked = request("POST", "/networks/create", b"", ("Transfer-Encoding", "chunked"), ("Content-Type", "text/json"))
-    head = build_request_head(asked, (1, 41), b"four")
+    head = build_request_head(asked, asked.target, b"four")
     assert head.splitlines() == [
         b"POST /networks/create HTTP/1.1",
         b"Content-Type: text/json",
