@@ -32,6 +32,7 @@ from swarm.plan.volumes.csi.steps import (
     apply_call_result,
     apply_release_report,
     find_csi_consumers,
+    find_first_consumer_node,
     find_plugin_description,
 )
 from swarm.runtime.actor import handles
@@ -246,8 +247,6 @@ def _build_assignment(
     topology = Topology()
     # A new volume is created in the topology of the node with its oldest consumer.
     if with_call and not volume.handle and (consumers := find_csi_consumers(view, volume.id)):
-        plugin = find_plugin_description(
-            view.node(min(consumers, key=lambda id: consumers[id][0].created_at)), volume.spec.driver
-        )
+        plugin = find_plugin_description(view.node(find_first_consumer_node(consumers)), volume.spec.driver)
         topology = topology if plugin is None else plugin.topology
     return api.CsiAssignment(_trim_volume_for_node(volume, claim, with_call=with_call), secrets, topology)

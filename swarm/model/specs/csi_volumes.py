@@ -35,7 +35,7 @@ class CsiVolumeSpec:
     scope: VolumeScope = VolumeScope.SINGLE
     sharing: VolumeSharing = VolumeSharing.ONEWRITER
     options: Labels = field(factory=dict, hash=False)
-    """The plugin-specific options."""
+    """The plugin-specific options: the parameters of a new volume, or the volume context of an existing one."""
     secrets: Labels = field(factory=dict, hash=False)
     """A map from each key that the plugin expects to the name of the secret that provides its value."""
     required: tuple[Topology, ...] = ()
@@ -63,7 +63,7 @@ class CsiPluginDescription:
     name: str
     """The name of the plugin's socket, without `.sock`."""
     node_name: str = ""
-    """The plugin's ID for this node."""
+    """The plugin's ID for this node. Empty if this node has only the plugin's controller, or no working plugin."""
     volumes_max: int = 0
     """The maximum number of volumes on this node at a time, or 0 for no limit."""
     topology: Topology = Topology()

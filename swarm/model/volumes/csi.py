@@ -114,6 +114,16 @@ class CsiVolume:
     def id(self) -> str:
         return self.spec.name
 
+    @property
+    def is_adopted(self) -> bool:
+        """Whether the volume's storage existed before, so that its handle comes from the spec and not from the plugin."""
+        return self.handle == (self.spec.handle or self.spec.name)
+
+    @property
+    def accessible_topologies(self) -> tuple[Topology, ...]:
+        """The topologies from which the volume is accessible, or in which it may be created. Empty means everywhere."""
+        return self.topologies if self.step is CsiVolumePhase.READY else self.spec.required
+
     def matches_source(self, source: str, owner: VolumeOwner) -> bool:
         """Return True if a mount's source refers to this volume for tasks of `owner`."""
         return source == self.id or (owner in self.owners and self.spec.group == parse_volume_group(source) != "")

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import Service, Task, Volume
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskState
+from swarm.model.states import CsiVolumePhase, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume, make_volume_owner
@@ -17,7 +17,8 @@ from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.formatting import format_list, format_size, format_span
 from swarm.plan.scheduler.by_volume import group_by_affinity
-from swarm.plan.volumes.csi.node_affinity import format_volume_status
+from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle, format_volume_status
+from swarm.plan.volumes.csi.steps import explain_blocked_volume
 from swarm.plan.volumes.directories import DirectoryRelation, classify_directory, find_conflicts
 from swarm.plan.volumes.explain import find_volume_loss
 from swarm.plan.volumes.failover import find_lost_primary
@@ -144,6 +145,9 @@ def _check_csi_volume(view: StoreView, volume: CsiVolume) -> Iterator[tuple[str,
         yield f"is {format_volume_status(view, volume)}", [volume.trouble.node_id]
     elif nodes := [claim.node_id for claim in volume.claims if claim.trouble or claim.error]:
         yield f"is on {format_volume_status(view, volume)}", nodes
+    elif explain_blocked_volume(view, volume):
+        where = "on " if volume.step is CsiVolumePhase.READY else ""
+        yield f"is {where}{format_volume_status(view, volume)}", [claim.node_id for claim in volume.claims]
 
 
 def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, list[NodeId]]]:
@@ -199,7 +203,7 @@ def is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
     The message is free text. All volume errors contain the word "volume", except for the scheduler's error about a CSI
     plugin.
     """
-    return "volume" in task.status.error or (not task.node_id and bool(find_csi_mounts(spec)))
+    return "volume" in task.status.error or (task.status.state <= TaskState.PENDING and bool(find_csi_mounts(spec)))
 
 
 def _is_wait_explained(view: StoreView, spec: ServiceSpec, task: Task, reported_volumes: Collection[str]) -> bool:
@@ -240,6 +244,8 @@ def _build_wait_finding(view: StoreView, service: Service, spec: ServiceSpec, ta
         advice, nodes = ("", ()) if affinity is None else (affinity.remedy, affinity.nodes)
         if loss := find_volume_loss(view, spec, service.id, task.slot, now):
             reason, advice = loss.text, loss.advice
+    elif obstacle := find_preassigned_obstacle(view, spec, task):
+        advice = obstacle.remedy
     name = service.spec.name
     text = (
         f"{name}.{spec.format_task_suffix(task.slot, format_node_name(view, task.node_id))} is waiting: "

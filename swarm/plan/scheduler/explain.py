@@ -39,6 +39,7 @@ from swarm.plan.scheduler.filters import (
     list_refused_privileges,
 )
 from swarm.plan.scheduler.requirements import NodeRequirements, PlacementDemand, build_placement_demand
+from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle
 from swarm.plan.volumes.placement import VolumeAffinity
 
 MIB = 1 << 20
@@ -97,6 +98,8 @@ def explain_pending_task(view: StoreView, task: Task) -> PendingExplanation | No
     affinity = None
     if service is not None and not task.node_id:
         ((_, affinity),) = group_by_affinity(view, service, spec, [task], {})
+    elif task.node_id:
+        affinity = find_preassigned_obstacle(view, spec, task)
     explanation = explain_spec_placement(view, spec, task.service_id, task.node_id, affinity)
     suggestion = explanation.change and _suggest_stop_first(view, task, spec)
     return evolve(explanation, change=suggestion) if suggestion else explanation

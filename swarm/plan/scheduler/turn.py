@@ -17,6 +17,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.scheduler.by_volume import VolumeClaims
 from swarm.plan.scheduler.filters import describe_filter_failure, find_first_failure
 from swarm.plan.scheduler.memory import SchedulerMemory
+from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle
 
 PLACEMENTS_PER_PLAN_MAX = 1000
 """The maximum number of changes per plan. They take about 5 ms to compute and as long again to apply."""
@@ -83,12 +84,17 @@ class SchedulerRun:
             + self._confirmed_on[count_key]
         )
         failed = find_first_failure(demand, capacity, replicas)
-        if failed is None:
+        obstacle = find_preassigned_obstacle(self.view, spec, task)
+        if failed is None and obstacle is None:
             self._confirmed_on[count_key] += 1
             self.assign(task, task.node_id, self.confirmed, capacity.claim(demand.need, demand.ports), self.on_its_node)
             return
         memory.waiting.setdefault(task.node_id, {})[id] = None
-        text = f"the node {describe_filter_failure(failed, demand, capacity, replicas)}"
+        if failed is not None:
+            text = f"the node {describe_filter_failure(failed, demand, capacity, replicas)}"
+        else:
+            assert obstacle is not None, "a task that passes all checks has been assigned"
+            text = obstacle.text
         self.explain(task, text, TaskReason(ReasonCode.NO_NODE, text))
 
     def assign(

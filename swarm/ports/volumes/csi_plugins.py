@@ -1,8 +1,10 @@
 """Provides access to the CSI plugins on this host, and manages the directories in which they mount volumes.
 
 A plugin has a socket `csi/NAME.sock` in the node's state directory, and mounts volumes under `volumes/NAME/HANDLE`.
-These directories are the node's only record of its mounts, so nothing is lost when the daemon exits. They are removed
-one by one and only while empty, never recursively, because that would destroy the data of a leftover mount.
+If its controller is a separate process on the same host, that process has the socket `csi/NAME.controller.sock`.
+
+The mount directories are the node's only record of its mounts, so nothing is lost when the daemon exits. They are
+removed one by one and only while empty, never recursively, because that would destroy the data of a leftover mount.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from swarm.ports.storage import disk
 from swarm.ports.storage.paths import MOUNTS, SOCKETS
 
 _SOCKET_SUFFIX = ".sock"
+_CONTROLLER_SOCKET_SUFFIX = ".controller.sock"
 _DIRECTORY_MODE = 0o750
 _NAME_BYTES_MAX = 255
 
@@ -90,9 +93,14 @@ class HostCsiPlugins:
         except OSError:
             return ()
         return sorted(
-            name.removesuffix(_SOCKET_SUFFIX)
-            for name in names
-            if name.endswith(_SOCKET_SUFFIX) and name != _SOCKET_SUFFIX
+            {
+                name.removesuffix(
+                    _CONTROLLER_SOCKET_SUFFIX if name.endswith(_CONTROLLER_SOCKET_SUFFIX) else _SOCKET_SUFFIX
+                )
+                for name in names
+                if name.endswith(_SOCKET_SUFFIX)
+            }
+            - {""}
         )
 
     async def call_plugin(
@@ -100,7 +108,16 @@ class HostCsiPlugins:
     ) -> dict[str, Any]:
         from swarm.csi.methods import call_csi_method  # imported lazily, so that only nodes with a plugin load it
 
-        return await call_csi_method(str(self._sockets / f"{driver}{_SOCKET_SUFFIX}"), method, values, timeout_s)
+        return await call_csi_method(str(self._choose_socket(driver, method)), method, values, timeout_s)
+
+    def _choose_socket(self, driver: str, method: str) -> Path:
+        main, controller = (
+            self._sockets / f"{driver}{suffix}" for suffix in (_SOCKET_SUFFIX, _CONTROLLER_SOCKET_SUFFIX)
+        )
+        # The controller also gets the query for the plugin's capabilities, because some node plugins omit the
+        # Controller service from their reply.
+        is_for_node = method.startswith("Node/") and os.path.lexists(main)
+        return controller if os.path.lexists(controller) and not is_for_node else main
 
     def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
         name = quote(handle, safe="")

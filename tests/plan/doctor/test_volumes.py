@@ -68,7 +68,7 @@ def test_unresponsive_csi_plugin_is_reported() -> None:
     world.run()
     world.report(world.live("db")[0].id, TaskState.PREPARING, error="volume data is made with its first task")
     assert problems(world) == [
-        "db.1 is waiting: volume data is made with its first task; driver disk on w1: it says UNAVAILABLE"
+        "volume data is not created yet: the controller plugin of driver disk on w1 is not working: it says UNAVAILABLE"
     ]
 
 

@@ -5,10 +5,12 @@ delegates to this node.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
 import trio
+from attrs import evolve
 
 from swarm.csi.errors import CsiCallError
 from swarm.model.specs import CsiPluginDescription, Topology
@@ -51,7 +53,21 @@ async def describe_csi_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescri
 
 
 async def _query_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
-    node = await plugins.call_plugin(name, "Node/NodeGetInfo", {}, QUERY_TIMEOUT_S)
+    has_controller = CONTROLLER in await _query_capabilities(plugins, name, "Identity/GetPluginCapabilities")
+    # Each part of a split plugin advertises the capabilities of the whole, and returns UNIMPLEMENTED for the other part.
+    can: Collection[int] = ()
+    if has_controller:
+        with _ignore_error("UNIMPLEMENTED"):
+            can = await _query_capabilities(plugins, name, "Controller/ControllerGetCapabilities")
+    description = CsiPluginDescription(
+        name, has_controller=has_controller, creates=CREATES in can, attaches=ATTACHES in can
+    )
+    try:
+        node = await plugins.call_plugin(name, "Node/NodeGetInfo", {}, QUERY_TIMEOUT_S)
+    except CsiCallError as error:
+        if error.code == "UNIMPLEMENTED" and (description.creates or description.attaches):
+            return description
+        raise
     if not node["node_id"]:
         raise CsiCallError("INTERNAL", "the plugin returned no node ID")
     segments = node.get("accessible_topology", {}).get("segments", {})
@@ -63,24 +79,22 @@ async def _query_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
             raise CsiCallError(
                 "RESOURCE_EXHAUSTED", f"the plugin's {field_name} is {size} bytes long, but the limit is {size_max}"
             )
-    has_controller = CONTROLLER in await _query_capabilities(plugins, name, "Identity/GetPluginCapabilities")
-    can: Collection[int] = ()
-    if has_controller:
-        try:
-            can = await _query_capabilities(plugins, name, "Controller/ControllerGetCapabilities")
-        except CsiCallError as error:
-            # UNIMPLEMENTED means that the plugin's socket on another node serves the controller calls.
-            if error.code != "UNIMPLEMENTED":
-                raise
-    return CsiPluginDescription(
-        name,
-        node["node_id"],
-        max(0, node["max_volumes_per_node"]),
-        Topology(segments),
-        has_controller,
-        CREATES in can,
-        ATTACHES in can,
+    return evolve(
+        description,
+        node_name=node["node_id"],
+        volumes_max=max(0, node["max_volumes_per_node"]),
+        topology=Topology(segments),
     )
+
+
+@contextmanager
+def _ignore_error(code: str) -> Iterator[None]:
+    """Suppress a `CsiCallError` with this gRPC status code."""
+    try:
+        yield
+    except CsiCallError as error:
+        if error.code != code:
+            raise
 
 
 async def _query_capabilities(plugins: CsiPlugins, plugin_name: str, method: str) -> Collection[int]:
@@ -124,13 +138,10 @@ async def unmount(plugins: CsiPlugins, paths: CsiMountPaths) -> None:
 
 
 async def _call_ignoring_not_found(plugins: CsiPlugins, mount_paths: CsiMountPaths, method: str, **paths: Any) -> None:
-    try:
+    with _ignore_error("NOT_FOUND"):
         await plugins.call_plugin(
             mount_paths.driver, method, {"volume_id": mount_paths.handle, **paths}, CSI_CALL_TIMEOUT_S
         )
-    except CsiCallError as error:
-        if error.code != "NOT_FOUND":
-            raise
 
 
 class LeaderRequestSender(Protocol):

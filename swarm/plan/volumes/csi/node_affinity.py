@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
-from swarm.model.ids import NodeId
+from swarm.model.ids import NO_NODE, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, VolumeScope, VolumeSharing
@@ -14,7 +14,21 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 from swarm.plan.formatting import format_list
-from swarm.plan.volumes.csi.steps import find_csi_consumers, find_plugin_description
+from swarm.plan.volumes.csi.controllers import (
+    ControllerNeed,
+    describe_failing_socket,
+    explain_missing_controller,
+    list_plugin_instances,
+)
+from swarm.plan.volumes.csi.steps import (
+    explain_blocked_volume,
+    find_csi_consumers,
+    find_first_consumer_node,
+    find_plugin_capabilities,
+    find_plugin_description,
+    is_existing_volume,
+    is_outside_topology,
+)
 from swarm.plan.volumes.placement import VolumeAffinity
 
 VOLUME_UNAVAILABLE_REASON = "cannot access the task's volume"
@@ -60,8 +74,28 @@ def compute_csi_affinity(
     )
 
 
+def find_preassigned_obstacle(view: StoreView, spec: ServiceSpec, task: Task) -> VolumeAffinity | None:
+    """Return an empty affinity if the node of a global service's task cannot reach one of the task's CSI volumes."""
+    node, owner = view.node(task.node_id), make_volume_owner(spec, task.slot, task.node_id)
+    for source in find_csi_mounts(spec):
+        volume = view.volumes.of_drivers.resolve_source(source, owner)
+        if volume is None:
+            continue
+        if find_plugin_description(node, volume.spec.driver) is None:
+            text = f"{format_node_name(view, task.node_id)} does not run the node plugin of driver {volume.spec.driver}"
+            return _exclude_all_nodes(text, "start the driver's node plugin there, or add a constraint to the service")
+        if is_outside_topology(volume, node):
+            return _exclude_all_nodes(describe_topologies(volume), "add a constraint that excludes this node")
+    return None
+
+
+def describe_topologies(volume: CsiVolume) -> str:
+    """Return a sentence that names the topologies from which the volume is accessible."""
+    return f"volume {volume.id} is accessible only from {' or '.join(map(str, volume.accessible_topologies))}"
+
+
 def _exclude_all_nodes(text: str, remedy: str = "") -> VolumeAffinity:
-    return VolumeAffinity(frozenset(), text, remedy=remedy)
+    return VolumeAffinity(frozenset(), text, VOLUME_UNAVAILABLE_REASON, remedy=remedy)
 
 
 def _build_missing_volume_affinity(view: StoreView, source: str) -> VolumeAffinity:
@@ -93,7 +127,7 @@ def _compute_affinity(
     view: StoreView, volume: CsiVolume, is_writable: bool, task: Task, claimed_nodes: Mapping[str, Collection[NodeId]]
 ) -> VolumeAffinity:
     """Return the nodes on which this task may use the volume, and the reason why other nodes are excluded."""
-    name, driver = volume.id, volume.spec.driver
+    name = volume.id
     if volume.step is CsiVolumePhase.DELETING or volume.spec.availability is not Availability.ACTIVE:
         state = {Availability.PAUSE: "paused", Availability.DRAIN: "drained"}.get(volume.spec.availability, "deleted")
         remedy = (
@@ -118,20 +152,36 @@ def _compute_affinity(
     if volume.spec.scope is VolumeScope.SINGLE:
         holders = {claim.node_id for claim in volume.claims} | used.keys() | set(new)
         if holders:
-            allowed_nodes = frozenset(holders) if len(holders) == 1 else frozenset()
-            return VolumeAffinity(
-                allowed_nodes,
-                f"volume {name} is on {', '.join(sorted(_format_claiming_node(view, volume, id) for id in holders))}",
-            )
+            is_usable = len(holders) == 1 and not is_outside_topology(volume, view.node(min(holders)))
+            text = f"volume {name} is on {', '.join(sorted(_format_claiming_node(view, volume, id) for id in holders))}"
+            return VolumeAffinity(frozenset(holders if is_usable else ()), _append_blocker(view, volume, text))
+    return _compute_plugin_affinity(
+        view, volume, find_first_consumer_node(used) or min(new, default=NO_NODE), claimed_nodes
+    )
+
+
+def _compute_plugin_affinity(
+    view: StoreView, volume: CsiVolume, first_node_id: NodeId, claimed_nodes: Mapping[str, Collection[NodeId]]
+) -> VolumeAffinity:
+    """Return the nodes whose plugin can mount the volume. `first_node_id` is the node of its oldest task, if it has one."""
+    name, driver = volume.id, volume.spec.driver
     with_driver = [node for node in view.nodes() if find_plugin_description(node, driver)]
     if not with_driver:
-        return _exclude_all_nodes(
-            f"no node has the driver {driver}: {_explain_missing_plugin(view, driver)}", "start that driver"
-        )
+        return _build_missing_plugin_affinity(view, driver)
+    if find_plugin_capabilities(view, driver) is None and not volume.claims:
+        text = explain_missing_controller(view, ControllerNeed(driver, is_attachment=False))
+        return _exclude_all_nodes(text, "start the driver's controller plugin on one of the nodes")
     accessible_nodes = [node for node in with_driver if is_accessible_from(volume, node)]
+    first = find_plugin_description(view.node(first_node_id), driver)
+    if volume.step is CsiVolumePhase.CREATING and first is not None and first.topology.segments:
+        # The volume is being created in that node's topology. Whether others can reach it is known only afterwards.
+        accessible_nodes = [
+            node
+            for node in accessible_nodes
+            if (plugin := find_plugin_description(node, driver)) and plugin.topology == first.topology
+        ]
     if not accessible_nodes:
-        topologies = " or ".join(map(str, volume.topologies or volume.spec.required))
-        text = f"volume {name} is accessible only from {topologies}, which has no nodes"
+        text = f"{describe_topologies(volume)}, which has no nodes"
         return _exclude_all_nodes(text, f"add a node with the driver {driver} in that topology")
     available_nodes = _filter_by_volume_limit(view, volume, accessible_nodes, claimed_nodes)
     if not available_nodes:
@@ -173,11 +223,7 @@ def is_accessible_from(volume: CsiVolume, node: Node) -> bool:
     """Return whether the node's CSI topology gives it access to the volume. For a volume that does not exist yet,
     return whether it may be created in that topology.
     """
-    plugin = find_plugin_description(node, volume.spec.driver)
-    topologies = volume.topologies if volume.step is CsiVolumePhase.READY else volume.spec.required
-    return plugin is not None and (
-        not topologies or any(topology.contains_topology(plugin.topology) for topology in topologies)
-    )
+    return find_plugin_description(node, volume.spec.driver) is not None and not is_outside_topology(volume, node)
 
 
 def _filter_by_volume_limit(
@@ -201,13 +247,19 @@ def _format_nodes(view: StoreView, nodes: Collection[Node]) -> str:
     return format_list(sorted(format_node_name(view, node.id) for node in nodes), LISTED_NODES_MAX)
 
 
-def _explain_missing_plugin(view: StoreView, driver: str) -> str:
-    """Explain why a CSI plugin is not available on any node."""
-    for node in view.nodes():
-        for plugin in node.description.drivers:
-            if plugin.name == driver and plugin.problem:
-                return f"on {format_node_name(view, node.id)}, {plugin.problem}"
-    return f"its socket must be csi/{driver}.sock in a node's state directory"
+def _build_missing_plugin_affinity(view: StoreView, driver: str) -> VolumeAffinity:
+    """Explain why no node can mount the volumes of a CSI plugin."""
+    error = describe_failing_socket(view, driver)
+    if any(plugin.has_controller for _, plugin in list_plugin_instances(view, driver)):
+        text = f"no node runs the node plugin of driver {driver}{error or ', only its controller plugin'}"
+        return _exclude_all_nodes(text, "start the driver's node plugin on the nodes that run the tasks")
+    error = error or f": its socket must be csi/{driver}.sock in a node's state directory"
+    return _exclude_all_nodes(f"no node has the driver {driver}{error}", "start that driver")
+
+
+def _append_blocker(view: StoreView, volume: CsiVolume, text: str) -> str:
+    blocker = explain_blocked_volume(view, volume)
+    return f"{text}; {blocker}" if blocker else text
 
 
 def _format_claiming_node(view: StoreView, volume: CsiVolume, id: NodeId) -> str:
@@ -236,11 +288,15 @@ def format_plugin_error(volume: CsiVolume, failure: CsiCallFailure | None) -> st
 
 def format_volume_status(view: StoreView, volume: CsiVolume) -> str:
     """Describe which nodes a CSI volume is attached to, or what it is waiting for."""
+    blocker = explain_blocked_volume(view, volume)
     if volume.step is CsiVolumePhase.READY:
-        return ", ".join(format_claim(view, volume, claim) for claim in volume.claims) or "no node"
-    error = format_plugin_error(volume, volume.trouble)
+        nodes = ", ".join(format_claim(view, volume, claim) for claim in volume.claims) or "no node"
+        return f"{nodes}; {blocker}" if blocker else nodes
+    error = blocker or format_plugin_error(volume, volume.trouble)
     if volume.step is CsiVolumePhase.DELETING:
         return f"being deleted{f': {error}' if error else ''}"
+    if is_existing_volume(volume, find_plugin_capabilities(view, volume.spec.driver)):
+        return f"not usable yet: {error}" if error else "ready for its first task"
     if error:
         return f"not created yet: {error}"
     return "being created" if volume.call else "made with its first task"

@@ -6,7 +6,7 @@ The decisions are made in `steps.py`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from attrs import define, field
 
@@ -15,14 +15,21 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Revision, Task, make_revision_key
 from swarm.model.placement_reasons import ReasonCode, TaskReason
-from swarm.model.states import Availability, TaskState
+from swarm.model.states import Availability, CsiVolumePhase, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.csi.group_assignment import assign_group_volumes
-from swarm.plan.volumes.csi.steps import advance_csi_volume, find_csi_consumers, find_next_retry_time
+from swarm.plan.volumes.csi.node_affinity import describe_topologies
+from swarm.plan.volumes.csi.steps import (
+    advance_csi_volume,
+    find_csi_consumers,
+    find_next_retry_time,
+    find_restart_holds,
+    is_outside_topology,
+)
 
 
 @define
@@ -58,7 +65,7 @@ class CsiVolumesPlanner:
             task = event.object
             if not memory.of_revisions or not isinstance(task, Task):
                 return ()
-            if isinstance(before, Task) and isinstance(after, Task) and before.status.state is after.status.state:
+            if isinstance(before, Task) and isinstance(after, Task) and not _has_relevant_change(before, after):
                 return ()
             return memory.of_revisions.get(make_revision_key(task.service_id, task.revision), ())
         if event.kind is Kind.REVISION and isinstance(after, Revision) and (names := find_csi_mounts(after.spec)):
@@ -103,17 +110,42 @@ class CsiVolumesPlanner:
                     continue
                 if after != volume:
                     groups.append((Update(after),))
-                if (
-                    retry_at := find_next_retry_time(after, used := find_csi_consumers(view, key))
-                ) is not None and retry_at > now:
-                    wake[key] = retry_at  # an overdue call needs no timer: it is waiting for a node that can make it
-                if volume.spec.availability is Availability.DRAIN:
-                    drained = TaskReason(ReasonCode.CONSTRAINT, f"volume {key} is drained")
-                    groups += [
-                        (Advance(task.id, desired=TaskState.SHUTDOWN, reason=drained),)
-                        for task in _list_live_tasks(used)
-                    ]
+                used = find_csi_consumers(view, key)
+                deadlines = [find_next_retry_time(after, used), *find_restart_holds(view, after, used, now).values()]
+                # An overdue call needs no timer: it is waiting for a node that can make it.
+                if due := [deadline for deadline in deadlines if deadline is not None and deadline > now]:
+                    wake[key] = min(due)
+                groups += [
+                    (Advance(task.id, desired=TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.CONSTRAINT, text)),)
+                    for task, text in _find_tasks_to_stop(view, after, used)
+                ]
         return Plan(memory, tuple(groups), wake=wake)
+
+
+def _has_relevant_change(before: Task, after: Task) -> bool:
+    """Return whether a task's change can affect the claims on its volumes, including a hold for a restart."""
+    if before.status.state is not after.status.state:
+        return True
+    return not after.is_on_node and (
+        before.is_live != after.is_live or bool(before.status.error) != bool(after.status.error)
+    )
+
+
+def _find_tasks_to_stop(
+    view: StoreView, volume: CsiVolume, consumers: dict[NodeId, list[Task]]
+) -> Iterator[tuple[Task, str]]:
+    """Yield the tasks that must give up the volume, each with the reason."""
+    for task in _list_live_tasks(consumers):
+        if volume.spec.availability is Availability.DRAIN:
+            yield task, f"volume {volume.id} is drained"
+        # The task was placed before the volume's topology was known. A task that has the volume mounted is left alone,
+        # since a new version of a plugin may report different topology keys.
+        elif (
+            volume.step is CsiVolumePhase.READY
+            and task.status.state < TaskState.READY
+            and is_outside_topology(volume, view.node(task.node_id))
+        ):
+            yield task, describe_topologies(volume)
 
 
 def _list_live_tasks(consumers: dict[NodeId, list[Task]]) -> list[Task]:

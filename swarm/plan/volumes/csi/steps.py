@@ -20,12 +20,19 @@ from swarm.backoff import compute_backoff_delay_s
 from swarm.model.ids import NO_NODE, IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import CsiPluginDescription, Labels, ServiceSpec, Topology
-from swarm.model.states import CsiClaimPhase, CsiVolumePhase, NodeState, Role, VolumeScope
+from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, TaskState, VolumeScope
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiCall, CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.csi.controllers import (
+    ControllerNeed,
+    choose_controller_node,
+    explain_missing_controller,
+    is_within_topologies,
+    list_plugin_instances,
+)
 
 CSI_CALL_TIMEOUT_S = 60.0
 """Seconds that a CSI plugin has to complete a call."""
@@ -37,6 +44,10 @@ NON_RETRYABLE_CODES = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_R
 PERMANENT_ERROR_RETRY_DELAY_S = 600.0
 INDETERMINATE_CODES = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
 """The gRPC status codes that leave the outcome of a call unknown: the call may have taken effect despite the error."""
+RESTART_HOLD_S = 10.0
+"""The maximum number of seconds that a volume stays on a node for a task's replacement. Creating and placing the
+replacement normally takes milliseconds. It is placed before its restart delay, and then keeps the volume itself.
+"""
 
 
 @frozen
@@ -61,18 +72,38 @@ class CsiCallResult:
 
 
 def find_plugin_description(node: Node | None, driver: str) -> CsiPluginDescription | None:
-    """Return the node's report on this CSI plugin, or None if the plugin has not responded there."""
+    """Return the node's report on this CSI plugin, or None if the plugin's Node service has not responded there."""
     drivers = () if node is None else node.description.drivers
     return next((plugin for plugin in drivers if plugin.name == driver and plugin.node_name), None)
 
 
 def find_plugin_capabilities(view: StoreView, driver: str) -> CsiCapabilities | None:
     """Return the CSI plugin's capabilities, or None until a node that runs its controller has reported them."""
-    plugins = [plugin for node in view.nodes() if (plugin := find_plugin_description(node, driver))]
+    plugins = [plugin for _, plugin in list_plugin_instances(view, driver) if plugin.node_name or plugin.has_controller]
     creates, attaches = any(plugin.creates for plugin in plugins), any(plugin.attaches for plugin in plugins)
     if not plugins or (any(plugin.has_controller for plugin in plugins) and not creates and not attaches):
         return None
     return CsiCapabilities(creates, attaches)
+
+
+def is_existing_volume(volume: CsiVolume, capabilities: CsiCapabilities | None) -> bool:
+    """Return whether the volume's storage exists without a CreateVolume call, because the user gave its handle or its
+    plugin cannot create volumes.
+    """
+    if volume.handle:
+        return volume.is_adopted
+    return bool(volume.spec.handle) or (capabilities is not None and not capabilities.creates)
+
+
+def is_outside_topology(volume: CsiVolume, node: Node | None) -> bool:
+    """Return True if the node's plugin reports a topology from which the volume is not, or will not be, accessible."""
+    plugin = find_plugin_description(node, volume.spec.driver)
+    return plugin is not None and not is_within_topologies(plugin, volume.accessible_topologies)
+
+
+def find_first_consumer_node(consumers: Mapping[NodeId, list[Task]]) -> NodeId:
+    """Return the node with the oldest task, in whose topology a new volume is created. `NO_NODE` if there is no task."""
+    return min(consumers, key=lambda id: min(task.created_at for task in consumers[id]), default=NO_NODE)
 
 
 def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
@@ -131,16 +162,89 @@ def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: Id
     if capabilities is None:
         return volume
     used = find_csi_consumers(view, volume.id)
-    # A pre-existing volume, or one whose plugin cannot create volumes, needs no CreateVolume call.
-    if volume.step is CsiVolumePhase.CREATING and (volume.spec.handle or not capabilities.creates):
-        volume = evolve(volume, step=CsiVolumePhase.READY, handle=volume.spec.handle or volume.spec.name, trouble=None)
+    if volume.step is not CsiVolumePhase.DELETING and is_existing_volume(volume, capabilities):
+        volume = _adopt_volume(volume)
+    held = find_restart_holds(view, volume, used, now)
     claims = [
-        claim for old_claim in volume.claims if (claim := _advance_claim(view, volume, old_claim, used, capabilities))
+        claim
+        for old_claim in volume.claims
+        if (
+            claim := old_claim
+            if old_claim.node_id in held
+            else _advance_claim(view, volume, old_claim, used, capabilities)
+        )
     ]
     if volume.step is CsiVolumePhase.READY:
         claims += _create_claims(view, volume, claims, used, capabilities)
     volume = volume if claims == [*volume.claims] else evolve(volume, claims=tuple(claims))
     return volume if volume.call is not None else _schedule_call(view, volume, used, now, ids)
+
+
+def _adopt_volume(volume: CsiVolume) -> CsiVolume:
+    """Return an existing volume with the fields that a CreateVolume reply would provide, taken from its spec.
+
+    This also completes a volume that an older leader adopted without its context and topologies.
+    """
+    spec = volume.spec
+    return evolve(
+        volume,
+        step=CsiVolumePhase.READY,
+        handle=spec.handle or spec.name,
+        context=spec.options,
+        topologies=spec.required,
+        trouble=None,
+    )
+
+
+def find_restart_holds(
+    view: StoreView, volume: CsiVolume, consumers: Mapping[NodeId, object], now: Instant
+) -> dict[NodeId, Instant]:
+    """Return the nodes that keep an unused volume because a task is being restarted there, each with a deadline.
+
+    A task's end, the creation of its replacement and the replacement's placement are three transactions. Without the
+    hold, every restart would unmount and detach the disk in between.
+    """
+    holds: dict[NodeId, Instant] = {}
+    if volume.step is not CsiVolumePhase.READY or volume.spec.availability is not Availability.ACTIVE:
+        return holds
+    for claim in volume.claims:
+        node = view.node(claim.node_id)
+        if claim.step is not CsiClaimPhase.ATTACHED or claim.node_id in consumers or node is None:
+            continue
+        if node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
+            continue
+        for task in view.tasks_of_node(node.id):
+            ended_at = task.status.applied_at
+            is_recent = task.status.state.is_terminal and ended_at <= now < ended_at + RESTART_HOLD_S
+            if is_recent and _mounts_volume(view, volume, task) and _awaits_replacement(view, volume, task):
+                holds[node.id] = Instant(ended_at + RESTART_HOLD_S)
+    return holds
+
+
+def _mounts_volume(view: StoreView, volume: CsiVolume, task: Task) -> bool:
+    spec = view.spec_of(task)
+    return spec is not None and is_mounted_by(volume, spec, task)
+
+
+def _awaits_replacement(view: StoreView, volume: CsiVolume, ended_task: Task) -> bool:
+    """Return whether a task's replacement may be about to arrive on the same node."""
+    if ended_task.one_off is not None or view.service(ended_task.service_id) is None:
+        return False
+    if ended_task.is_live:
+        return True  # the orchestrator has not handled the task's end yet
+    slot_tasks = (
+        view.slots_of_service(ended_task.service_id).get(ended_task.slot, ())
+        if ended_task.slot
+        else [task for task in view.tasks_of_node(ended_task.node_id) if task.service_id == ended_task.service_id]
+    )
+    # An error means that the scheduler could not place the task here, so it is waiting for the volume to be released.
+    return any(
+        task.is_live
+        and task.status.state <= TaskState.PENDING
+        and not task.status.error
+        and _mounts_volume(view, volume, task)
+        for task in slot_tasks
+    )
 
 
 def _has_nothing_to_delete(volume: CsiVolume, capabilities: CsiCapabilities | None) -> bool:
@@ -203,6 +307,8 @@ def _create_claims(
         plugin = find_plugin_description(view.node(id), volume.spec.driver)
         if id in claimed_nodes or plugin is None or not any(task.is_live for task in tasks):
             continue
+        if not is_within_topologies(plugin, volume.topologies):
+            continue  # the planner moves these tasks
         if volume.spec.scope is VolumeScope.SINGLE and (claimed_nodes or new_claims):
             break
         step = CsiClaimPhase.ATTACHING if capabilities.attaches else CsiClaimPhase.ATTACHED
@@ -212,12 +318,12 @@ def _create_claims(
 
 # --- calls ---------------------------------------------------------------------------------------------------------
 def _schedule_call(
-    view: StoreView, volume: CsiVolume, consumers: Mapping[NodeId, object], now: Instant, ids: IdGenerator
+    view: StoreView, volume: CsiVolume, consumers: Mapping[NodeId, list[Task]], now: Instant, ids: IdGenerator
 ) -> CsiVolume:
     """Return the volume with its next CSI call set, if one is due."""
     for claim, failure in _list_pending_calls(volume, consumers):
         if failure is None or failure.next_at <= now:
-            node = _choose_calling_node(view, volume, claim, NO_NODE if failure is None else failure.node_id)
+            node = choose_controller_node(view, _build_controller_need(view, volume, consumers, claim, failure))
             if node is not None:
                 return evolve(volume, call=CsiCall(ids.new(), node.id, claim))
     return volume
@@ -247,20 +353,55 @@ def find_next_retry_time(volume: CsiVolume, consumers: Mapping[NodeId, object]) 
     )
 
 
-def _choose_calling_node(
-    view: StoreView, volume: CsiVolume, claim_node_id: NodeId, last_failed_node_id: NodeId
-) -> Node | None:
-    """Choose the node that makes a controller call. Avoid the node that failed last time, then prefer managers."""
-    candidates: list[Node] = []
-    for node in view.nodes():
-        plugin = find_plugin_description(node, volume.spec.driver)
-        if plugin is not None and not plugin.problem and node.status.state is NodeState.READY:
-            candidates += [node] if (plugin.attaches if claim_node_id else plugin.creates) else []
-    return min(
-        candidates,
-        key=lambda node: (node.id == last_failed_node_id, node.role is not Role.MANAGER, node.id),
-        default=None,
-    )
+def _build_controller_need(
+    view: StoreView,
+    volume: CsiVolume,
+    consumers: Mapping[NodeId, list[Task]],
+    claim_node_id: NodeId,
+    failure: CsiCallFailure | None,
+) -> ControllerNeed:
+    """Describe the controller that one of the volume's pending calls needs."""
+    driver, failed_on = volume.spec.driver, NO_NODE if failure is None else failure.node_id
+    if claim_node_id:
+        # Once a node has left the cluster, any controller may confirm that the volume is detached from it.
+        known = volume.topologies if view.node(claim_node_id) is not None else ()
+        return ControllerNeed(
+            driver, True, _find_node_topologies(view, driver, claim_node_id) or known, NO_NODE, failed_on
+        )
+    if volume.handle:
+        return ControllerNeed(driver, False, volume.topologies, NO_NODE, failed_on)
+    # Without a task, the call repeats a creation whose reply was lost, in order to learn which volume to delete.
+    node_id = find_first_consumer_node(consumers) or failed_on
+    topologies = _find_node_topologies(view, driver, node_id)
+    return ControllerNeed(driver, False, topologies, node_id if topologies else NO_NODE, failed_on)
+
+
+def _find_node_topologies(view: StoreView, driver: str, node_id: NodeId) -> tuple[Topology, ...]:
+    plugin = find_plugin_description(view.node(node_id), driver)
+    return (plugin.topology,) if plugin is not None and plugin.topology.segments else ()
+
+
+def explain_blocked_volume(view: StoreView, volume: CsiVolume) -> str:
+    """Return why the volume cannot make progress for lack of a controller, or an empty string if it can."""
+    if volume.call is not None:
+        return ""
+    consumers, capabilities = find_csi_consumers(view, volume.id), find_plugin_capabilities(view, volume.spec.driver)
+    is_unneeded = volume.step is CsiVolumePhase.DELETING and _has_nothing_to_delete(volume, capabilities)
+    if capabilities is None:
+        attached = {claim.node_id for claim in volume.claims if claim.step is CsiClaimPhase.ATTACHED}
+        is_settled = attached == consumers.keys() and len(attached) == len(volume.claims)
+        needs = (
+            []
+            if is_settled and volume.step is not CsiVolumePhase.DELETING
+            else [ControllerNeed(volume.spec.driver, False)]
+        )
+    elif not volume.claims and (is_existing_volume(volume, capabilities) or is_unneeded):
+        needs = []  # the planner's next step needs no call
+    else:
+        needs = [
+            _build_controller_need(view, volume, consumers, *call) for call in _list_pending_calls(volume, consumers)
+        ]
+    return next(filter(None, (explain_missing_controller(view, need) for need in needs)), "")
 
 
 def apply_call_result(volume: CsiVolume, call_token: str, result: CsiCallResult, now: Instant) -> CsiVolume | None:

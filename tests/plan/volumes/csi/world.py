@@ -48,6 +48,8 @@ class World(world.World):
     """A world with CSI volumes. For each call, `fault` can return "refuse" to reject it or "lose" to drop its reply."""
 
     def __init__(self, nodes: str = "") -> None:
+        self.local_nodes: set[str] = set()
+        """The nodes whose plugin creates volumes on the node's own disk."""
         super().__init__(nodes, all=[Scheduler(), *world.planners(), CsiVolumesPlanner()])
         self.fault: Callable[[str], str] = no_fault
         self.attached: dict[str, set[str]] = {}
@@ -57,6 +59,11 @@ class World(world.World):
         self.busy: set[str] = set()
         """Nodes that cannot unmount."""
         self.made = 0
+        self.calls: list[tuple[str, str]] = []
+        """The controller calls so far, as (calling node, method) pairs."""
+        self.releases = 0
+        self.created_in: Topology | None = None
+        """The topology of new volumes, regardless of what was requested."""
 
     def add_node(
         self,
@@ -68,9 +75,17 @@ class World(world.World):
         attaches: bool = True,
         driver: str = DRIVER,
         problem: str = "",
+        parts: str = "both",
+        is_local: bool = False,
     ) -> None:
-        place = Topology({"zone": zone} if zone else {})
+        """Add a node whose plugin serves the "controller" service, the "node" service, or "both"."""
+        place = Topology({"node": f"{name}.disk"} if is_local else {"zone": zone} if zone else {})
+        self.local_nodes.update([name] if is_local else [])
         there = CsiPluginDescription(driver, f"{name}.disk", most, place, attaches, attaches, attaches, problem)
+        if parts == "controller":
+            there = evolve(there, node_name="", topology=Topology())
+        elif parts == "node":
+            there = evolve(there, creates=False, attaches=False)
         drivers = (there,) if driver else ()
         about = NodeDescription(hostname=name, executors=("docker",), version=VERSION, drivers=drivers)
         self.commit(Create(Node(NodeId(name), description=about, status=NodeStatus(state, since=self.now))))
@@ -134,6 +149,8 @@ class World(world.World):
 
     def _call(self, volume: CsiVolume) -> CsiCallResult:
         method, asked = build_controller_request(volume, {}, Topology())
+        assert volume.call is not None
+        self.calls.append((volume.call.node_id, method))
         fault = self.fault(method)
         if fault == "refuse":
             return CsiCallResult("RESOURCE_EXHAUSTED", "no more")
@@ -145,6 +162,9 @@ class World(world.World):
         if name == "CreateVolume":
             self.attached.setdefault(handle, set())
             made = {"volume_id": handle, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": []}
+            caller = self.calls[-1][0]
+            if place := Topology({"node": f"{caller}.disk"}) if caller in self.local_nodes else self.created_in:
+                made["accessible_topology"] = [{"segments": place.segments}]
             return parse_controller_reply(f"Controller/{name}", {"volume": made})
         holders = self.attached[handle] if name != "DeleteVolume" else self.attached.get(handle, set())
         if name == "DeleteVolume":
@@ -172,6 +192,7 @@ class World(world.World):
                     self._mount(volume, claim)
                 elif claim.step is CsiClaimPhase.RELEASING and claim.node_id not in self.busy:
                     self.mounted.discard((claim.node_id, volume.id))
+                    self.releases += 1
                     self._keep(volume, apply_release_report(volume, claim.node_id))
                     return True
         self.mounted = {

@@ -1,0 +1,247 @@
+"""Tests the ways in which CSI plugins are deployed: split into controller and node plugins, or with disks on each node."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Update
+from swarm.model.specs import Global, Placement, Replicated, ServiceSpec, Topology
+from swarm.model.states import Availability, CsiVolumePhase, NodeState, TaskState, VolumeScope, VolumeSharing
+from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
+from swarm.plan.scheduler.explain import explain_pending_task
+from swarm.plan.volumes.csi.node_affinity import format_volume_status
+from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
+from swarm.plan.volumes.csi.steps import RESTART_HOLD_S
+from tests.plan.volumes.csi.world import World, database
+from tests.plan.world import list_remaining_changes
+
+SHARED = {"scope": VolumeScope.MULTI, "sharing": VolumeSharing.ALL}
+
+
+def pin_to_node(spec: ServiceSpec, node: str) -> ServiceSpec:
+    return evolve(spec, task=evolve(spec.task, placement=Placement(constraints=(f"node.hostname=={node}",))))
+
+
+def delete_volume(world: World) -> None:
+    world.remove("db")
+    world.commit(Update(evolve(world.volume(), step=CsiVolumePhase.DELETING)))
+    world.pass_time(60)
+
+
+def list_doctor_texts(world: World) -> list[str]:
+    findings = check_volume(world.store, world.volume(), world.now)
+    for service in world.store.services():
+        findings += check_waiting_tasks(world.store, service, ["data"] if findings else [], world.now)
+    return [finding.text for finding in findings if not finding.is_suggestion]
+
+
+def make_split_world() -> World:
+    world = World()
+    world.add_node("m1", parts="controller")
+    world.add_node("w1", parts="node", zone="a")
+    world.add_node("w2", parts="node", zone="a")
+    world.make()
+    return world
+
+
+def make_node_local_world(**volume: object) -> World:
+    world = World()
+    for name in ("m1", "w1", "w2"):
+        world.add_node(name, is_local=True)
+    world.make(**volume)
+    return world
+
+
+# --- split plugins -------------------------------------------------------------------------------------------------
+def test_controller_without_a_node_plugin_serves_other_nodes() -> None:
+    world = make_split_world()
+    world.create(database())
+    world.run()
+    assert world.where() in (["w1"], ["w2"])
+    delete_volume(world)
+    assert {node for node, _ in world.calls} == {"m1"} and world.attached == {}
+
+
+@pytest.mark.parametrize(
+    ("parts", "cause", "advice"),
+    [
+        ("node", "no node runs the controller plugin of driver disk", "start the driver's controller plugin"),
+        ("controller", "no node runs the node plugin of driver disk", "start the driver's node plugin"),
+    ],
+)
+def test_missing_plugin_part_is_named(parts: str, cause: str, advice: str) -> None:
+    world = World()
+    world.add_node("w1", parts=parts)
+    world.make()
+    world.create(database())
+    world.run()
+    explanation = explain_pending_task(world.store, world.live("db")[0])
+    assert cause in world.error() and explanation is not None and advice in explanation.change
+    assert [cause in text for text in list_doctor_texts(world)] == [True]
+
+
+def test_controller_on_a_down_node_is_named_while_a_detach_waits() -> None:
+    world = make_split_world()
+    world.create(database())
+    world.run()
+    (home,) = world.where()
+    world.lose("m1")
+    world.set_node(home, availability=Availability.DRAIN)
+    world.pass_time(60)
+    cause = "the controller plugin of driver disk is on m1, which is down"
+    assert cause in world.error() and [cause in text for text in list_doctor_texts(world)] == [True]
+    world.set_node("m1", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.where() not in ([], [home]) and not list_doctor_texts(world)
+
+
+def test_global_task_on_a_node_without_the_node_plugin_is_explained() -> None:
+    world = make_split_world()
+    world.make("shared", **SHARED)
+    world.create(database(source="shared", mode=Global()))
+    world.run()
+    assert world.where() == ["w1", "w2"] and "m1 does not run the node plugin of driver disk" in world.error()
+
+
+# --- node-local plugins --------------------------------------------------------------------------------------------
+def test_node_local_volume_gets_all_its_calls_on_the_node_of_its_first_task() -> None:
+    world = make_node_local_world()
+    refusals = iter(["refuse", "", "refuse"])
+    world.fault = lambda method: next(refusals, "")
+    world.create(pin_to_node(database(), "w2"))
+    world.pass_time(60)
+    assert world.where() == ["w2"]
+    delete_volume(world)
+    assert {node for node, _ in world.calls} == {"w2"} and world.attached == {}
+
+
+def test_node_local_volume_is_not_deleted_elsewhere_while_its_node_is_down() -> None:
+    world = make_node_local_world()
+    world.create(pin_to_node(database(), "w2"))
+    world.run()
+    world.remove("db")
+    world.run()
+    world.lose("w2")
+    world.commit(Update(evolve(world.volume(), step=CsiVolumePhase.DELETING)))
+    world.pass_time(600)
+    assert format_volume_status(world.store, world.volume()).endswith("is on w2, which is down")
+    world.set_node("w2", state=NodeState.READY)
+    world.run()
+    assert world.attached == {} and not world.store.volumes.of_drivers.all()
+
+
+def test_node_local_volume_of_a_removed_node_is_not_reported_as_deleted() -> None:
+    world = make_node_local_world()
+    world.create(pin_to_node(database(), "w2"))
+    world.run()
+    world.remove_node("w2")
+    delete_volume(world)
+    assert "no node in node=w2.disk runs the controller plugin" in format_volume_status(world.store, world.volume())
+
+
+def test_node_local_volume_whose_create_reply_was_lost_is_deleted_on_its_node() -> None:
+    world = make_node_local_world()
+    world.fault = lambda method: "lose"
+    world.create(pin_to_node(database(), "w2"))
+    world.run()
+    world.fault = lambda method: ""
+    delete_volume(world)
+    assert {node for node, _ in world.calls} == {"w2"} and world.attached == {}
+
+
+def test_replicas_of_a_new_volume_are_placed_in_one_topology() -> None:
+    world = make_node_local_world(**SHARED)
+    world.create(database(mode=Replicated(3)))
+    world.run()
+    assert len(world.where()) == 3 and len(set(world.where())) == 1 and len(world.store.tasks()) == 3
+
+
+def test_global_tasks_outside_the_topology_stay_pending() -> None:
+    world = make_node_local_world(**SHARED)
+    world.create(database(mode=Global()))
+    world.pass_time(60)
+    (home,) = world.where()
+    assert sorted(task.status.state for task in world.live("db")) == [*[TaskState.PENDING] * 2, TaskState.RUNNING]
+    assert f"volume data is accessible only from node={home}.disk" in world.error()
+    assert list_remaining_changes(world, [CsiVolumesPlanner()]) == []
+
+
+def test_task_moves_if_its_volume_is_created_in_another_topology() -> None:
+    world = World()
+    world.add_node("w1", zone="a")
+    world.make()
+    world.created_in = Topology({"zone": "b"})
+    world.create(database())
+    world.pass_time(60)
+    assert "volume data is accessible only from zone=b" in world.error()
+    world.add_node("w2", zone="b")
+    world.pass_time(60)
+    assert world.where() == ["w2"] and world.attached == {"swarm-vdata": {"w2.disk"}}
+
+
+# --- existing volumes ----------------------------------------------------------------------------------------------
+@pytest.mark.parametrize("handle", ["theirs", ""], ids=["handle", "plugin without a controller"])
+def test_existing_volume_keeps_its_options_and_topology(handle: str) -> None:
+    world = World()
+    for name, zone in (("w1", "a"), ("w2", "b")):
+        world.add_node(name, zone=zone, attaches=bool(handle))
+    world.attached["theirs"] = set()
+    world.make(handle=handle, options={"server": "nas"}, required=(Topology({"zone": "b"}),))
+    assert format_volume_status(world.store, world.volume()) == "ready for its first task"
+    world.run()
+    world.create(database())
+    world.run()
+    assert world.where() == ["w2"] and world.volume().context == {"server": "nas"}
+
+
+def test_existing_volume_adopted_by_an_older_leader_gets_its_context() -> None:
+    world = World("w1")
+    world.make(handle="theirs", options={"server": "nas"})
+    world.commit(Update(evolve(world.volume(), step=CsiVolumePhase.READY, handle="theirs")))
+    world.run()
+    assert world.volume().context == {"server": "nas"}
+
+
+# --- restarts ------------------------------------------------------------------------------------------------------
+def make_running_world(spec: ServiceSpec, nodes: str = "w1 w2") -> World:
+    world = World(nodes)
+    world.make()
+    world.create(spec)
+    world.run()
+    world.calls.clear()
+    return world
+
+
+@pytest.mark.parametrize("spec", [database(), database(mode=Global())], ids=["replicated", "global"])
+def test_restart_does_not_unmount_or_detach_the_volume(spec: ServiceSpec) -> None:
+    world = make_running_world(spec, "w1")
+    for _ in range(3):
+        world.report(world.running("db")[0].id, TaskState.FAILED, error="crashed")
+        world.pass_time(60)
+    assert world.where() == ["w1"] and not world.calls and not world.releases
+
+
+@pytest.mark.parametrize("change", ["drain", "constraint", "removal", "scale"])
+def test_volume_is_detached_without_delay_if_no_task_returns(change: str) -> None:
+    world = make_running_world(database())
+    (home,) = world.where()
+    if change == "drain":
+        world.set_node(home, availability=Availability.DRAIN)
+    elif change == "constraint":
+        world.declare(pin_to_node(database(), "w1" if home == "w2" else "w2"))
+    elif change == "removal":
+        world.remove("db")
+    else:
+        world.declare(database(mode=Replicated(0)))
+    world.pass_time(RESTART_HOLD_S / 5)
+    assert f"{home}.disk" not in world.attached["swarm-vdata"]
+
+
+def test_volume_of_a_task_that_is_never_replaced_is_detached() -> None:
+    spec = database()
+    world = make_running_world(evolve(spec, task=evolve(spec.task, restart=evolve(spec.task.restart, max_attempts=1))))
+    for _ in range(2):
+        world.report(world.running("db")[0].id, TaskState.FAILED, error="crashed")
+        world.pass_time(RESTART_HOLD_S + 1)
+    assert world.where() == [] and world.volume().claims == ()
