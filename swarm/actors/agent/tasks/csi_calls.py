@@ -15,7 +15,12 @@ from attrs import evolve
 from swarm.csi.errors import CsiCallError
 from swarm.model.specs import CsiPluginDescription, Topology
 from swarm.plan.formatting import truncate_text
-from swarm.plan.volumes.csi.requests import build_controller_request, build_node_request, parse_controller_reply
+from swarm.plan.volumes.csi.requests import (
+    build_controller_request,
+    build_node_request,
+    is_published_read_only,
+    parse_controller_reply,
+)
 from swarm.plan.volumes.csi.steps import CSI_CALL_TIMEOUT_S, CsiCallResult
 from swarm.ports.volumes.csi_plugins import CsiMountPaths, CsiPlugins
 from swarm.runtime import ErrorCode, Request, SwarmError
@@ -111,9 +116,8 @@ async def mount(plugins: CsiPlugins, assignment: api.CsiAssignment, paths: CsiMo
     if STAGES in await _query_capabilities(plugins, paths.driver, "Node/NodeGetCapabilities"):
         request["staging_target_path"] = paths.stage
         await plugins.call_plugin(paths.driver, "Node/NodeStageVolume", request, CSI_CALL_TIMEOUT_S)
-    await plugins.call_plugin(
-        paths.driver, "Node/NodePublishVolume", request | {"target_path": paths.data}, CSI_CALL_TIMEOUT_S
-    )
+    publish_request = request | {"target_path": paths.data, "readonly": is_published_read_only(volume)}
+    await plugins.call_plugin(paths.driver, "Node/NodePublishVolume", publish_request, CSI_CALL_TIMEOUT_S)
     # A plugin that runs in a container can report success although its mount never propagated to the host.
     if paths.data not in plugins.list_mount_points():
         raise CsiCallError(

@@ -15,22 +15,31 @@ from swarm.plan.volumes.csi.steps import CsiCallResult
 CSI_VOLUME_NAME_PREFIX = "swarm-"
 SINGLE_WRITER, SINGLE_READER, MULTI_READER, MULTI_ONE_WRITER, MULTI_WRITER = 1, 2, 3, 4, 5
 """The CSI access modes (`VolumeCapability.AccessMode.Mode`)."""
-_ACCESS_MODES = {
-    (VolumeScope.SINGLE, True): SINGLE_READER,
-    (VolumeScope.SINGLE, False): SINGLE_WRITER,
-    (VolumeScope.MULTI, True): MULTI_READER,
-    (VolumeScope.MULTI, False): MULTI_ONE_WRITER,
-}
-"""The CSI access mode for each combination of scope and read-only flag."""
+
+
+def choose_access_mode(spec: CsiVolumeSpec) -> int:
+    """Return the CSI access mode for a volume's scope and sharing mode.
+
+    Only the three modes that Kubernetes has always used are requested, because many plugins refuse the others: Hetzner's
+    and EBS refuse SINGLE_READER, and JuiceFS refuses MULTI_ONE_WRITER. The scheduler and the tasks' read-only mounts
+    enforce the narrower sharing modes.
+    """
+    if spec.scope is VolumeScope.SINGLE:
+        return SINGLE_WRITER
+    return MULTI_READER if spec.sharing is VolumeSharing.READONLY else MULTI_WRITER
 
 
 def build_volume_capability(spec: CsiVolumeSpec) -> dict[str, Any]:
     """Build the CSI `VolumeCapability` that describes how the volume is mounted and shared."""
-    mode = _ACCESS_MODES[spec.scope, spec.sharing is VolumeSharing.READONLY]
-    if spec.scope is VolumeScope.MULTI and spec.sharing is VolumeSharing.ALL:
-        mode = MULTI_WRITER
     mount = {"fs_type": spec.file_system, "mount_flags": list(spec.mount_options)}
-    return {"mount": mount, "access_mode": {"mode": mode}}
+    return {"mount": mount, "access_mode": {"mode": choose_access_mode(spec)}}
+
+
+def is_published_read_only(volume: CsiVolume) -> bool:
+    """Return whether the plugin must mount the volume read-only. A new disk is exempt, because the plugin formats it
+    when it first mounts it.
+    """
+    return volume.is_adopted and volume.spec.sharing is VolumeSharing.READONLY
 
 
 def build_controller_request(

@@ -41,13 +41,14 @@ def test_mount_request_includes_the_publish_context() -> None:
     ("scope", "sharing", "mode"),
     [
         (VolumeScope.SINGLE, VolumeSharing.ONEWRITER, 1),
-        (VolumeScope.SINGLE, VolumeSharing.READONLY, 2),
+        (VolumeScope.SINGLE, VolumeSharing.READONLY, 1),
         (VolumeScope.MULTI, VolumeSharing.READONLY, 3),
-        (VolumeScope.MULTI, VolumeSharing.ONEWRITER, 4),
+        (VolumeScope.MULTI, VolumeSharing.ONEWRITER, 5),
+        (VolumeScope.MULTI, VolumeSharing.NONE, 5),
         (VolumeScope.MULTI, VolumeSharing.ALL, 5),
     ],
 )
-def test_access_modes_match_the_csi_specification(scope: VolumeScope, sharing: VolumeSharing, mode: int) -> None:
+def test_access_modes_are_those_that_plugins_accept(scope: VolumeScope, sharing: VolumeSharing, mode: int) -> None:
     spec = CsiVolumeSpec("data", "disks", scope=scope, sharing=sharing)
     assert build_volume_capability(spec)["access_mode"] == {"mode": mode}
 
