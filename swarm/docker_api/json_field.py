@@ -16,6 +16,12 @@ ERROR_PATH_DEPTH_MAX = 4
 """The maximum number of nested levels below an unknown field to include in the path in an error message. Docker's own
 fields are nested up to this depth.
 """
+CLIENT_STATE_KEYS = frozenset(("$$hashkey", "registryid"))
+"""Keys, in lower case, that hold a client's own state and request nothing. Docker ignores them like every unknown key.
+
+Portainer sends both: AngularJS adds `$$hashKey` to each list item that a form displays, and `registryId` is Portainer's
+own number for a registry.
+"""
 
 
 @frozen
@@ -111,7 +117,7 @@ class JsonFields:
 
     def refuse_unknown(self, valid_keys: Iterable[str]) -> None:
         """Raise INVALID for any non-empty field that is not in `valid_keys`, so that no setting is dropped silently."""
-        for name in self._names.keys() - {key.lower() for key in valid_keys}:
+        for name in self._names.keys() - CLIENT_STATE_KEYS - {key.lower() for key in valid_keys}:
             json_field = self[self._names[name]]
             if not json_field.is_empty:
                 _find_innermost_field(json_field).refuse("this setting is not supported here")

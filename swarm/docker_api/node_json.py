@@ -56,10 +56,11 @@ def render_node(node: Node, tls_info: dict[str, str], is_leader: bool, is_reacha
 def parse_node_spec(body: object, current: NodeSpec) -> NodeSpec:
     """Parse the node spec that a client sent and merge it into `current`. Raises INVALID.
 
-    `Name` is ignored, since Docker Swarm also identifies and displays a node by its hostname.
+    `Name` is ignored, since Docker Swarm also identifies and displays a node by its hostname. So are `ID` and `Version`,
+    which Portainer copies from the request's URL into its body.
     """
     fields = JsonField(body).fields()
-    fields.refuse_unknown(("Name", "Labels", "Role", "Availability", "Membership"))
+    fields.refuse_unknown(("Name", "Labels", "Role", "Availability", "Membership", "ID", "Version"))
     if fields["Membership"].text() not in ("", "accepted"):
         fields["Membership"].refuse(
             'the only supported membership is "accepted"; to remove a node, use `docker node rm`'

@@ -1,0 +1,45 @@
+"""Tests requests of Portainer 2.23 and doco-cd 0.110 that the `docker` command never sends.
+
+Docker Swarm 26.1 accepts each of them, with the effect that is asserted here.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarm.testing.world import World
+from tests.actors.engine_api.clients import Docker, run_on_cluster
+
+
+async def update_service(docker: Docker, name: str, **changes: Any) -> dict[str, Any]:
+    """Send a service's spec back with these keys replaced, and return the updated service."""
+    service = await docker.get(f"/services/{name}")
+    await docker.post(f"/services/{name}/update", service["Spec"] | changes, version=service["Version"]["Index"])
+    updated: dict[str, Any] = await docker.get(f"/services/{name}")
+    return updated
+
+
+def test_portainer_can_create_and_edit_a_service_with_mounts_and_a_private_image() -> None:
+    mount = {"Type": "bind", "Source": "/srv", "Target": "/srv"}
+
+    def make_template(image: str) -> dict[str, Any]:
+        return {"ContainerSpec": {"Image": image, "Mounts": [mount | {"$$hashKey": "object:7"}]}}
+
+    async def story(world: World, docker: Docker) -> None:
+        await docker.post("/services/create", {"Name": "web", "TaskTemplate": make_template("app:1")})
+        web = await update_service(docker, "web", TaskTemplate=make_template("app:2"), registryId=2)
+        container = web["Spec"]["TaskTemplate"]["ContainerSpec"]
+        assert (container["Image"], container["Mounts"]) == ("app:2", [mount])
+
+    run_on_cluster(story)
+
+
+def test_portainer_can_edit_a_node() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        node = await docker.get("/nodes/m1")
+        version = node["Version"]["Index"]
+        spec = {"Role": "manager", "Availability": "pause", "Labels": {"zone": "a"}}
+        await docker.post("/nodes/m1/update", spec | {"Id": node["ID"], "Version": version}, version=version)
+        assert (await docker.get("/nodes/m1"))["Spec"] == spec
+
+    run_on_cluster(story)
