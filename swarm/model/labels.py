@@ -13,6 +13,8 @@ STACK_LABEL = "com.docker.stack.namespace"
 """The label that names the stack to which a service, network, secret or config belongs."""
 STACK_IMAGE_LABEL = "com.docker.stack.image"
 """The service label in which the Docker CLI records the image as the Compose file spells it."""
+DOCO_CD_LAST_RUN_LABEL = "cd.doco.job.last_run"
+"""The service label that doco-cd's scheduler sets to the current time in order to run a job."""
 SHARED_DATA_LABEL = "swarm.shared-data"
 """The container label that allows other containers to write to a service's volumes and directories. Any value except
 `false` enables it.

@@ -19,6 +19,7 @@ from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, RevisionNumber
+from swarm.model.labels import DOCO_CD_LAST_RUN_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
@@ -85,13 +86,21 @@ def equals_ignoring_registry_auth(spec: ServiceSpec, other: ServiceSpec) -> bool
 
 
 def force_redeployed_job(service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec, forced if only its registry credentials are new and an identical spec would run the job.
+    """Return the spec, forced if a Docker client means to run the job with a change that would not start a run here.
 
-    `docker stack deploy` reruns the jobs of an unchanged file, whether or not the registry token was renewed meanwhile.
+    Docker Swarm runs a job after every update, and two clients rely on that:
+
+    - `docker stack deploy` reruns the jobs of an unchanged file, even if the registry token was renewed meanwhile.
+    - doco-cd runs a scheduled job by writing the current time to a label.
     """
     stored = service.spec
     has_only_new_credentials = spec != stored and equals_ignoring_registry_auth(spec, stored)
-    if has_only_new_credentials and does_update_start_run(stored, stored, is_dormant=_is_awaiting_manual_run(service)):
+    is_redeployed = has_only_new_credentials and does_update_start_run(
+        stored, stored, is_dormant=_is_awaiting_manual_run(service)
+    )
+    last_run = spec.labels.get(DOCO_CD_LAST_RUN_LABEL)
+    is_triggered = is_job(spec) and last_run not in (None, stored.labels.get(DOCO_CD_LAST_RUN_LABEL))
+    if is_redeployed or is_triggered:
         return evolve(spec, task=evolve(spec.task, force_update=spec.task.force_update + 1))
     return spec
 

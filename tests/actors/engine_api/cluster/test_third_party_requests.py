@@ -43,3 +43,29 @@ def test_portainer_can_edit_a_node() -> None:
         assert (await docker.get("/nodes/m1"))["Spec"] == spec
 
     run_on_cluster(story)
+
+
+def test_doco_cd_runs_a_job_by_changing_its_last_run_label() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        template = {"ContainerSpec": {"Image": "backup:1"}}
+        await docker.post("/services/create", {"Name": "job", "TaskTemplate": template, "Mode": {"GlobalJob": {}}})
+        for labels, iteration in (
+            ({"cd.doco.job.last_run": "2026-01-01T03:00:00Z"}, 1),
+            ({"cd.doco.job.last_run": "2026-01-02T03:00:00Z"}, 2),
+            # Unlike in Docker Swarm, other changes of labels start no run.
+            ({"cd.doco.job.last_run": "2026-01-02T03:00:00Z", "team": "billing"}, 2),
+            ({"team": "billing"}, 2),
+        ):
+            job = await update_service(docker, "job", Labels=labels)
+            assert job["JobStatus"]["JobIteration"] == {"Index": iteration}, labels
+
+    run_on_cluster(story)
+
+
+def test_last_run_label_does_not_restart_a_service_that_is_not_a_job() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        await docker.post("/services/create", {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "app:1"}}})
+        web = await update_service(docker, "web", Labels={"cd.doco.job.last_run": "2026-01-01T03:00:00Z"})
+        assert web["Spec"]["TaskTemplate"]["ForceUpdate"] == 0
+
+    run_on_cluster(story)
