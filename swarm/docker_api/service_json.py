@@ -138,18 +138,19 @@ def _render_virtual_ips(index: ObjectIndex, service: Service) -> Iterator[dict[s
 
 def _render_service_spec_json(index: ObjectIndex, spec: ServiceSpec, insert_defaults: bool) -> dict[str, Any]:
     result = render_service_spec(spec, index)
-    if not insert_defaults:
-        return result
     template = result["TaskTemplate"]
-    container = template["ContainerSpec"]
-    container.setdefault("StopGracePeriod", DEFAULT_STOP_GRACE_NS)
-    container.setdefault("DNSConfig", {})
-    template.setdefault("Resources", {})
+    # The store does not record whether a default policy was named or omitted, so the policies are always reported.
+    # Otherwise Ansible would see a change in every run, and Portainer would send back an empty `UpdateConfig`, which
+    # means "replace all tasks at once".
     template.setdefault("RestartPolicy", RESTART_POLICY_SECTION.show_fields(RestartPolicy(), index))
-    template.setdefault("Placement", {})
     if not result["Mode"].keys() & {"ReplicatedJob", "GlobalJob"}:
         for key in ("UpdateConfig", "RollbackConfig"):
             result.setdefault(key, UPDATE_CONFIG_SECTION.show_fields(UpdateConfig(), index))
+    if insert_defaults:
+        template["ContainerSpec"].setdefault("StopGracePeriod", DEFAULT_STOP_GRACE_NS)
+        template["ContainerSpec"].setdefault("DNSConfig", {})
+        template.setdefault("Resources", {})
+        template.setdefault("Placement", {})
     return result
 
 

@@ -1,4 +1,4 @@
-"""Tests requests of Portainer 2.23 and doco-cd 0.110 that the `docker` command never sends.
+"""Tests requests of Portainer 2.23, doco-cd 0.110 and Ansible that the `docker` command never sends.
 
 Docker Swarm 26.1 accepts each of them, with the effect that is asserted here.
 """
@@ -67,5 +67,23 @@ def test_last_run_label_does_not_restart_a_service_that_is_not_a_job() -> None:
         await docker.post("/services/create", {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "app:1"}}})
         web = await update_service(docker, "web", Labels={"cd.doco.job.last_run": "2026-01-01T03:00:00Z"})
         assert web["Spec"]["TaskTemplate"]["ForceUpdate"] == 0
+
+    run_on_cluster(story)
+
+
+def test_ansible_reads_back_policies_that_equal_the_defaults() -> None:
+    """Ansible reports a change in every run unless the service has the values that the playbook names."""
+    restart = {"Condition": "any", "Delay": 5 * 10**9}
+    update = {"Parallelism": 1, "FailureAction": "pause", "Order": "stop-first"}
+    template = {"ContainerSpec": {"Image": "app:1"}, "RestartPolicy": restart}
+
+    async def story(world: World, docker: Docker) -> None:
+        sent = {"Name": "web", "TaskTemplate": template, "UpdateConfig": update, "RollbackConfig": update}
+        await docker.post("/services/create", sent)
+        for service in (await docker.get("/services/web"), *await docker.get("/services")):
+            spec = service["Spec"]
+            assert restart.items() <= spec["TaskTemplate"]["RestartPolicy"].items()
+            assert update.items() <= spec["UpdateConfig"].items() and update.items() <= spec["RollbackConfig"].items()
+        assert "PreviousSpec" not in await update_service(docker, "web"), "sending the defaults back changes nothing"
 
     run_on_cluster(story)
