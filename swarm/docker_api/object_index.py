@@ -48,6 +48,8 @@ class ObjectIndex:
 
     def __init__(self, view: StoreView) -> None:
         self.view = view
+        self.engine_network_names: dict[str, str] = {}
+        """The names of the predefined networks, by the IDs that this node's engine has given them."""
 
     # --- cluster objects -------------------------------------------------------------------------------------------
     def find_service(self, name_or_id: str) -> Service:
@@ -110,7 +112,8 @@ class ObjectIndex:
         return name if network is None else derive_network_id(network)
 
     def network_name(self, name_or_id: str) -> str:
-        return find_predefined_network(name_or_id) or self.find_network(name_or_id).name
+        predefined = find_predefined_network(name_or_id) or self.engine_network_names.get(name_or_id)
+        return predefined or self.find_network(name_or_id).name
 
     def file_id(self, kind: FileKind, name: str) -> str:
         file = self.view.files.get_latest(kind, name)

@@ -176,7 +176,7 @@ async def serve_cluster_api(
     record = partial(record_engine_request, elsewhere, api.cluster)
     failure = await api.serve_routes(
         socket_configs,
-        build_cluster_routes(api.cluster),
+        build_cluster_routes(api.cluster, api.engine),
         get_swarm_state,
         extra_routes=extra_routes,
         forward_remote=elsewhere.forward_request,
@@ -190,7 +190,7 @@ async def serve_cluster_api(
         raise failure
 
 
-def build_cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
+def build_cluster_routes(cluster: ClusterClient, engine: EngineBackend) -> Iterator[Route]:
     """Yield the routes that the cluster handles. The handlers are imported lazily on the first request, because most
     nodes never receive a request.
 
@@ -204,7 +204,7 @@ def build_cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
     from swarm.actors.engine_api.cluster.service_writes import ServiceWriteHandlers
     from swarm.actors.engine_api.cluster.writes import WriteHandlers
 
-    writes = ServiceWriteHandlers(cluster), WriteHandlers(cluster), CsiVolumeHandlers(cluster)
+    writes = ServiceWriteHandlers(cluster, engine), WriteHandlers(cluster), CsiVolumeHandlers(cluster)
     for group in (ReadHandlers(cluster), *writes, LogHandlers(cluster)):
         yield from group.routes()
     yield Route("GET", "/events", partial(stream_events, cluster))

@@ -14,12 +14,14 @@ from attrs import evolve
 
 from swarm.actors.control.user_replies import restore_hidden_fields
 from swarm.actors.engine_api.cluster.answers import parse_version_parameter, wrap_json_handler
+from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.cluster.reads import ClusterHandlers
 from swarm.actors.engine_api.cluster.visible import VisibleView
+from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.refusals import prefix_docker_error
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.docker_api.json_field import JsonField
-from swarm.docker_api.object_index import ObjectIndex
+from swarm.docker_api.object_index import PREDEFINED_NETWORKS, ObjectIndex
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.cron.swarm_cronjob import convert_cronjob_service, convert_cronjob_update
@@ -52,6 +54,10 @@ STORED_LABEL_NOTE = (
 
 
 class ServiceWriteHandlers(ClusterHandlers):
+    def __init__(self, cluster: ClusterClient, engine: EngineBackend) -> None:
+        super().__init__(cluster)
+        self._engine = engine
+
     def routes(self) -> Iterable[Route]:
         return (
             Route("POST", "/services/create", wrap_json_handler(self.create)),
@@ -62,7 +68,8 @@ class ServiceWriteHandlers(ClusterHandlers):
     async def create(self, request: HttpRequest, body: object) -> HandlerResult:
         """Create a service. If it has no name, generate one from its image name and a random suffix."""
         directory = await self._load_index()
-        spec = _set_credentials(parse_service_spec(body, BLANK_SERVICE_SPEC, directory), _parse_credentials(request))
+        spec = await self._parse_spec(body, BLANK_SERVICE_SPEC, directory)
+        spec = _set_credentials(spec, _parse_credentials(request))
         if not spec.name:
             spec = evolve(
                 spec, name=f"{_derive_name_from_image(spec)}-{self._cluster.node.entropy.new()[:NAME_SUFFIX_LENGTH]}"
@@ -98,6 +105,21 @@ class ServiceWriteHandlers(ClusterHandlers):
                     raise
         raise AssertionError
 
+    async def _parse_spec(self, body: object, current: ServiceSpec, index: ObjectIndex) -> ServiceSpec:
+        """Parse a service spec, which may name `host` or `bridge` by the engine's ID, as `GET /networks` lists it.
+
+        The engine is asked only after a lookup has failed, so that other requests do not depend on it.
+        """
+        try:
+            return parse_service_spec(body, current, index)
+        except SwarmError as error:
+            if error.code is not ErrorCode.NOT_FOUND:
+                raise
+        for name in PREDEFINED_NETWORKS:
+            if network := await self._engine.get_json(f"/networks/{name}"):
+                index.engine_network_names[network["Id"]] = name
+        return parse_service_spec(body, current, index)
+
     async def _roll_back(self, service: Service) -> HandlerResult:
         """Roll back to the previous spec. The request body, which holds the current spec, is ignored."""
         if service.previous is None:
@@ -108,7 +130,7 @@ class ServiceWriteHandlers(ClusterHandlers):
     async def _replace_spec(
         self, request: HttpRequest, body: object, index: ObjectIndex, service: Service
     ) -> HandlerResult:
-        spec, note = convert_cronjob_update(parse_service_spec(body, service.spec, index), service.spec)
+        spec, note = convert_cronjob_update(await self._parse_spec(body, service.spec, index), service.spec)
         spec = _qualify_auth_secrets(index, spec)
         if spec.name != service.spec.name:
             return HttpRejection(501, "renaming services is not supported")

@@ -88,7 +88,7 @@ class DockerEndpoint(Actor):
         elsewhere = self._exec_registry.elsewhere
         record = partial(record_engine_request, elsewhere, cluster)
         front.set_routes(
-            build_cluster_routes(cluster),
+            build_cluster_routes(cluster, self._api.engine),
             lambda: "active/manager",
             forward_remote=elsewhere.forward_request,
             audit_request=record,

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
+from swarm.actors.engine_api.engine import EngineBackend
 from swarm.testing.world import World
 from tests.actors.engine_api.clients import Docker, run_on_cluster
 
@@ -86,4 +89,28 @@ def test_ansible_reads_back_policies_that_equal_the_defaults() -> None:
             assert update.items() <= spec["UpdateConfig"].items() and update.items() <= spec["RollbackConfig"].items()
         assert "PreviousSpec" not in await update_service(docker, "web"), "sending the defaults back changes nothing"
 
+    run_on_cluster(story)
+
+
+def test_ansible_names_the_host_network_by_the_engines_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ansible takes the ID from `GET /networks`, which lists the engine's `host` and `bridge`."""
+    engine_ids = {"host": "a" * 64, "bridge": "b" * 64}
+
+    async def get_json(self: EngineBackend, target: str) -> Any:
+        id = engine_ids.get(target.removeprefix("/networks/"))
+        return id and {"Id": id}
+
+    def make_template(network: str) -> dict[str, Any]:
+        return {"ContainerSpec": {"Image": "app:1"}, "Networks": [{"Target": network}]}
+
+    async def story(world: World, docker: Docker) -> None:
+        await docker.post("/services/create", {"Name": "web", "TaskTemplate": make_template(engine_ids["host"])})
+        host = await docker.get("/networks/host", scope="swarm")
+        assert (await docker.get("/services/web"))["Spec"]["TaskTemplate"]["Networks"] == [{"Target": host["Id"]}]
+        web = await update_service(docker, "web", TaskTemplate=make_template(engine_ids["bridge"]))
+        assert "Networks" not in web["Spec"]["TaskTemplate"]
+        unknown = {"Name": "other", "TaskTemplate": make_template("c" * 64)}
+        assert (await docker.refusal("POST", "/services/create", unknown))[0] == 404
+
+    monkeypatch.setattr(EngineBackend, "get_json", get_json)
     run_on_cluster(story)
