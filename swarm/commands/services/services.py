@@ -290,18 +290,33 @@ def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message
 
 
 def load_file_flags(flags: dict[str, Any]) -> dict[str, Any]:
-    """Return `flags` with each reference to a file or to standard input replaced by its content."""
+    """Return `flags` with each reference to a file, a variable or standard input replaced by its content."""
     loaded = dict(flags)
     if "registry_auth" in flags:
         loaded["registry_auth"] = read_secret(flags["registry_auth"], "SWARM_REGISTRY_AUTH", "--registry-auth")
+    for key in flags.keys() & {"env", "env_add"}:
+        loaded[key] = _resolve_bare_variables(flags[key])
     if "env_file" in flags:
         read = {name: value for path in loaded.pop("env_file") for name, value in _read_env_file(path).items()}
-        typed = flags.get("env", [])
+        typed = loaded.get("env", [])
         names = {entry.partition("=")[0] for entry in typed}
         loaded["env"] = [*(f"{name}={value}" for name, value in read.items() if name not in names), *typed]
     if "payload" in flags:
         loaded["payload"] = _read_payload(flags["payload"])
     return loaded
+
+
+def _resolve_bare_variables(entries: Sequence[str]) -> list[str]:
+    """Give each bare `NAME` its value from this command's environment, like `docker run -e NAME`. Omit it if unset."""
+    resolved = []
+    for entry in entries:
+        if "=" in entry or not entry:
+            resolved.append(entry)
+        elif entry in os.environ:
+            resolved.append(f"{entry}={os.environ[entry]}")
+        else:
+            output.warn([f"variable {entry} is not set in your environment, so it is not passed to the service"])
+    return resolved
 
 
 def _read_env_file(path: str) -> dict[str, str]:

@@ -58,6 +58,16 @@ def test_env_flag_overrides_env_file(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert flags == {"env": ["B=2", "HERE=home", "C=", "A=typed"]}
 
 
+def test_bare_env_flag_takes_its_value_from_the_environment(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("HERE", "home")
+    monkeypatch.delenv("AWAY", raising=False)
+    for key in ("env", "env_add"):
+        assert load_file_flags({key: ["HERE", "AWAY", "A="]}) == {key: ["HERE=home", "A="]}
+        assert "variable AWAY is not set" in capsys.readouterr().err
+
+
 def test_env_file_value_ends_only_at_a_newline(tmp_path: Path) -> None:
     """Python treats some other characters as line breaks, which used to truncate passwords that contained them."""
     file = tmp_path / "env"
