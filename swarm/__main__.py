@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 
@@ -10,12 +11,28 @@ from swarm.commands.local.hide_secrets import hide_secrets
 
 def main() -> None:
     """Hide secrets from the process list, then run the command."""
+    _restart_in_utf8_mode()
     hide_secrets()
     _open_closed_streams()
+    _use_utf8_output()
     # Imported late, because the secrets would be visible in the process list while the parser loads.
     from swarm.cli import main as run
 
     run()
+
+
+def _restart_in_utf8_mode() -> None:
+    """Restart the interpreter if it decodes arguments, variables and paths as ASCII, as in the C locale with
+    `PYTHONUTF8=0`. That encoding cannot be changed in a running interpreter.
+    """
+    if sys.getfilesystemencoding() == "ascii" and "utf8" not in sys._xoptions:
+        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])
+
+
+def _use_utf8_output() -> None:
+    """Write UTF-8 in every locale, as Docker does. Another encoding cannot represent every value."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
 
 
 def _open_closed_streams() -> None:
