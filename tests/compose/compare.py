@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
+from posixpath import normpath
 from typing import Any
 
 import attrs
@@ -39,8 +40,11 @@ class Difference:
 NUMBERS = Difference(
     "`1.10`, `022` and `True` without quotes stay so, with a warning. Docker Compose makes `1.1`, `18` and `true` of them"
 )
+LINKS = Difference("`links` set the start order, but a service does not restart with a linked one. There is a warning")
 DIFFERENCES = (
     NUMBERS,
+    LINKS,
+    Difference("An unknown YAML tag, such as `!vault`, is refused, not ignored", ours="the tag .* is not supported"),
     Difference(
         "`stop_signal: 9` and other values of a wrong type are read where they can mean one thing only",
         theirs="must be a",
@@ -95,12 +99,28 @@ def compare_with_reference(case: Case, answer: Mapping[str, Any]) -> tuple[str, 
     )
     if isinstance(again, ComposeError):
         return f"the answer cannot be read: {again.problems[0]}", None
-    one, other = dict(_leaves(found)), dict(_leaves(again))
+    return compare_stacks(found, again)
+
+
+def compare_stacks(ours: Stack, theirs: Stack) -> tuple[str, Difference | None]:
+    """Describe how the stack of a file differs from the stack of Docker Compose's output for that file.
+
+    Return an empty description if they agree. An intentional difference is returned only if swarm has warned about it.
+    """
+    warnings = "\n".join(ours.warnings)
+    one, other = dict(_leaves(ours)), dict(_leaves(theirs))
     lines = {
         at: (one.get(at), other.get(at)) for at in sorted(one.keys() | other.keys()) if one.get(at) != other.get(at)
     }
-    text = "\n".join(f"{at}: swarm {mine!r}, Docker Compose {theirs!r}" for at, (mine, theirs) in lines.items())
-    return text, NUMBERS if lines and all(_is_number(*pair) for pair in lines.values()) else None
+    text = "\n".join(f"{at}: swarm {pair[0]!r}, Docker Compose {pair[1]!r}" for at, pair in lines.items())
+    causes = [_find_warned_difference(at, *pair, warnings) for at, pair in lines.items()]
+    return text, causes[0] if causes and None not in causes else None
+
+
+def _find_warned_difference(path: str, mine: object, theirs: object, warnings: str) -> Difference | None:
+    if path.endswith(".is_followed") and theirs is True and "sets the start order only" in warnings:
+        return LINKS
+    return NUMBERS if _is_number(mine, theirs) and "Docker Compose would convert it" in warnings else None
 
 
 def _is_number(mine: object, theirs: object) -> bool:
@@ -115,7 +135,7 @@ def _leaves(value: Any, path: str = "") -> Iterator[tuple[str, object]]:
     if isinstance(value, FileReference):
         value = evolve(value, target=value.container_path)
     if isinstance(value, Mount):
-        value = evolve(value, target=value.target.rstrip("/") or "/")
+        value = evolve(value, target="/" + normpath(value.target).lstrip("/"))  # as the engine cleans it
     if attrs.has(type(value)):
         for field in attrs.fields(type(value)):
             yield from _leaves(getattr(value, field.name), f"{path}.{field.name}")

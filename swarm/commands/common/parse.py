@@ -25,14 +25,14 @@ from swarm.model.states import MountType, PortProtocol, PublishMode
 from swarm.model.text.durations import parse_duration_s as parse_duration_s
 from swarm.model.volumes.network_shares import SHARE_TYPES, build_share_options
 
-_SIZE_PATTERN = re.compile(r"(\d{1,18}(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?\Z", re.IGNORECASE)
-_SIZE_FACTORS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+_SIZE_PATTERN = re.compile(r"\+?((?:\d{1,18}(?:\.\d*)?|\.\d+)(?:e[-+]?\d\d?)?)\s*([kmgtp]?)(?:i?b)?\Z", re.IGNORECASE)
+_SIZE_FACTORS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40, "p": 1 << 50}
 
 
 def parse_size(text: str) -> int:
     """Parse a size such as `512m`, `2g` or `64MiB` into bytes. Units are powers of 1024, and a plain number means bytes."""
     match = _SIZE_PATTERN.match(text.strip())
-    if not match:
+    if not match or float(match[1]) * _SIZE_FACTORS[match[2].lower()] >= 1 << 63:
         raise ValueError(f"{text!r} is not a size: use 512m, 2g or a number of bytes")
     return int(float(match[1]) * _SIZE_FACTORS[match[2].lower()])
 
@@ -53,8 +53,10 @@ def parse_cpus(text: str) -> int:
     return round(cores * 1e9)
 
 
+_SUBSTITUTION = r"""\$\([^()]*\) | `[^`'"]*`"""
 _WORD_PART_PATTERN = re.compile(
-    r"""(?P<blank>[ \t\r\n]+) | '(?P<single>[^']*)' | "(?P<double>(?:[^"\\]|\\.)*)" | (?P<plain>(?:[^ \t\r\n'"\\]|\\.)+)""",
+    rf"""(?P<blank>[ \t\r\n]+) | '(?P<single>[^']*)' | "(?P<double>(?:[^"\\]|\\.)*)" | (?P<substitution>{_SUBSTITUTION})
+    | (?P<plain>(?:(?!{_SUBSTITUTION})[^ \t\r\n'"\\]|\\.)+)""",
     re.DOTALL | re.VERBOSE,
 )
 _ESCAPE_CHARACTERS = {"n": "\n", "t": "\t"}
@@ -64,7 +66,7 @@ def split_command(text: str) -> tuple[str, ...]:
     r"""Split a command string into arguments the way Docker Compose does.
 
     Unlike in a shell, a backslash in double quotes is dropped before any character, and `\\n` and `\\t` are a newline
-    and a tab.
+    and a tab. A command substitution such as `$(date +%F)` is not run, but stays in one argument.
     """
     words: list[str] = []
     is_open, position = False, 0
@@ -82,7 +84,7 @@ def split_command(text: str) -> tuple[str, ...]:
         words[-1] += part["single"] or re.sub(
             r"\\(.)",
             lambda match: _ESCAPE_CHARACTERS.get(match[1], match[1]),
-            part["double"] or part["plain"] or "",
+            part["double"] or part["substitution"] or part["plain"] or "",
             flags=re.DOTALL,
         )
     return tuple(words)

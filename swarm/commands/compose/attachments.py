@@ -10,8 +10,9 @@ from attrs import evolve
 from swarm.commands.common.parse import parse_port_address, parse_size
 from swarm.commands.compose.keys import SELINUX_HINT
 from swarm.commands.compose.scope import HOST_NETWORK, ComposeScope
+from swarm.commands.compose.source.coercion import resolve_number
 from swarm.commands.compose.source.text import SourceText
-from swarm.commands.compose.values import ComposeValue
+from swarm.commands.compose.values import ComposeValue, parse_integer
 from swarm.model.rules.secret_rules import FILE_MODE_MAX
 from swarm.model.specs import (
     BIND_CREATE_SOURCE,
@@ -42,12 +43,12 @@ def parse_ports(element: ComposeValue) -> tuple[Port, ...]:
 def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
     if isinstance(item.value, dict):
         fields = item.fields("services.NAME.ports[]")
-        target, published = fields["target"].text(), fields["published"].text()
+        target, published = fields["target"].read_quantity(str, ""), fields["published"].read_quantity(str, "")
         protocol = fields["protocol"].to_lowercase().read_enum(PortProtocol, PortProtocol.TCP)
         mode, name = fields["mode"].read_enum(PublishMode, PublishMode.INGRESS), fields["name"].text()
         address = fields["host_ip"].text()
     else:
-        text = item.text()
+        text = item.read_quantity(str, "")
         numbers, _, word = text.partition("/")
         opening, _, target = numbers.rpartition(":")
         address, _, published = opening.rpartition(":")
@@ -124,7 +125,9 @@ def _parse_short_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     for word in options:
         if word not in supported:
             item.refuse(f"option {word!r} is not supported here: use ro, rw, {', '.join(supported)}")
-    return evolve(mount, read_only="ro" in words.split(","), options=(*mount.options, *options))
+    # Of options that contradict each other, the last one applies.
+    access = [word for word in words.split(",") if word in ("ro", "rw")]
+    return evolve(mount, read_only=access[-1:] == ["ro"], options=(*mount.options, *options[-1:]))
 
 
 def _parse_long_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
@@ -160,7 +163,7 @@ def _parse_long_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
         read_only=fields["read_only"].read_bool(),
         labels={**mount.labels, **volume["labels"].read_mapping()},
         options=(*mount.options, *options, *(["nocopy"] if volume["nocopy"].read_bool() else [])),
-        tmpfs_size_bytes=tmpfs["size"].read(parse_size, 0),
+        tmpfs_size_bytes=tmpfs["size"].read_quantity(parse_size, 0),
         tmpfs_mode=parse_file_mode(tmpfs["mode"]) or 0,
         subpath=volume["subpath"].text(),
     )
@@ -232,7 +235,7 @@ def parse_file_references(element: ComposeValue, kind: FileKind, scope: ComposeS
             fields = item.fields(f"services.NAME.{kind.value}s[]")
             source = fields["source"].text()
             target, mode = fields["target"].text(), parse_file_mode(fields["mode"])
-            uid, gid = (fields[key].number() if key in fields else None for key in ("uid", "gid"))
+            uid, gid = (fields[key].read(parse_integer, None) for key in ("uid", "gid"))
         else:
             source, target, uid, gid, mode = item.text(), "", None, None, None
         if (kind, source) in scope.files:
@@ -260,6 +263,8 @@ def parse_file_mode(element: ComposeValue) -> int | None:
 
 
 def _parse_mode(text: str) -> int:
+    if text.startswith(("0x", "0b")) and resolve_number(text).isdecimal():
+        text = SourceText(resolve_number(text))
     mode = int(text) if _is_decimal(text) else int(text.replace("o", ""), 8) if re.match(r"0?o?[0-7]+\Z", text) else -1
     if not 0 <= mode <= FILE_MODE_MAX:
         likely = text if re.match(r"[0-7]+\Z", text) else "440"

@@ -24,6 +24,8 @@ from swarm.model.states import EndpointMode, FailureAction, RestartCondition, Up
 
 DEPLOY_SECTION = "services.NAME.deploy"
 RESOURCES_SECTION = f"{DEPLOY_SECTION}.resources"
+UNLIMITED_SWAP_BYTES = 1 << 50
+"""The swap limit that stands for `memswap_limit: -1`. No machine reaches it, and nodes of every version can apply it."""
 
 
 def parse_mode(element: ComposeValue, replicas: ComposeValue) -> ServiceMode:
@@ -48,18 +50,20 @@ def parse_resources(fields: ComposeSection, resources: ComposeSection) -> Resour
     """Parse the resource limits and reservations of the service's tasks."""
     limits = resources["limits"].fields(f"{RESOURCES_SECTION}.limits")
     reserved = resources["reservations"].fields(f"{RESOURCES_SECTION}.reservations")
-    memory = limits.get_with_alias("memory", fields["mem_limit"], parse.parse_size).read(parse.parse_size, 0)
-    cpus = limits.get_with_alias("cpus", fields["cpus"], parse.parse_cpus).read(parse.parse_cpus, 0)
+    memory = limits.get_with_alias("memory", fields["mem_limit"], _parse_memory).read_quantity(_parse_memory, 0)
+    cpus = limits.get_with_alias("cpus", fields["cpus"], parse.parse_cpus).read_quantity(parse.parse_cpus, 0)
     return ResourceRequirements(
         limits=Resources(nano_cpus=cpus, memory_bytes=memory),
         reservations=Resources(
-            nano_cpus=reserved["cpus"].read(parse.parse_cpus, 0),
-            memory_bytes=reserved.get_with_alias("memory", fields["mem_reservation"], parse.parse_size).read(
+            nano_cpus=reserved["cpus"].read_quantity(parse.parse_cpus, 0),
+            memory_bytes=reserved.get_with_alias("memory", fields["mem_reservation"], parse.parse_size).read_quantity(
                 parse.parse_size, 0
             ),
             generic=tuple([_parse_generic_resource(item) for item in reserved["generic_resources"].items()]),
         ),
-        pids_limit=limits.get_with_alias("pids", fields["pids_limit"], _parse_pids_limit).read(_parse_pids_limit, 0),
+        pids_limit=limits.get_with_alias("pids", fields["pids_limit"], _parse_pids_limit).read_quantity(
+            _parse_pids_limit, 0
+        ),
         swap_bytes=_parse_swap(fields["memswap_limit"], memory),
     )
 
@@ -90,6 +94,11 @@ def _parse_gpu_request(item: ComposeValue) -> str:
     return f"device={','.join(ids)}" if ids else "all" if count in ("", "-1") else count
 
 
+def _parse_memory(text: str) -> int:
+    """Parse a memory limit. Both -1 and 0 mean unlimited and return 0."""
+    return 0 if text == "-1" else parse.parse_size(text)
+
+
 def _parse_pids_limit(text: str) -> int:
     """Parse a PID limit. Both -1 and 0 mean unlimited and return 0."""
     return 0 if text == "-1" else parse_integer(text)
@@ -97,7 +106,9 @@ def _parse_pids_limit(text: str) -> int:
 
 def _parse_swap(element: ComposeValue, memory: int) -> int | None:
     """Return the swap size from `memswap_limit`, which is memory plus swap. As in Docker, 0 means that it is not set."""
-    both = element.read(parse.parse_size, 0)
+    if element.value == "-1":
+        return UNLIMITED_SWAP_BYTES if memory else None
+    both = element.read_quantity(parse.parse_size, 0)
     if not both:
         return None
     if both < memory or not memory:

@@ -99,13 +99,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             security_opt="`no-new-privileges`, `apparmor`, `seccomp` (a file is read on the machine where you run the "
             "command), `label`",
             env_file="the file is read on the machine where you run the command",
-            extra_hosts="`NAME:IP` or `NAME=IP`",
+            extra_hosts="`NAME:IP` or `NAME=IP`; a name may have several addresses",
             platform="the platform on which the service's tasks may run; a variant as in `linux/arm64/v8` is ignored",
             profiles="deployed only if `COMPOSE_PROFILES` names one of the profiles; a service that already runs is not changed",
             cpus="as `deploy.resources.limits.cpus`",
             mem_limit="as `deploy.resources.limits.memory`",
             mem_reservation="as `deploy.resources.reservations.memory`",
-            memswap_limit="memory and swap together; with only a memory limit, the same amount of swap is allowed",
+            memswap_limit="memory and swap together; with only a memory limit, the same amount of swap is allowed; "
+            "`-1` for unlimited swap",
             pids_limit="as `deploy.resources.limits.pids`",
             scale="as `deploy.replicas`",
             restart="applies unless there is a `deploy.restart_policy`",
@@ -136,6 +137,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             SupportLevel.DIFFERS,
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
+            links="the service starts after the linked services, but does not restart with them; an alias is ignored; "
+            "both cause a warning",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, tasks "
             "in the same slot run on the same node and share a network namespace; `container:NAME` is a service's "
             "`container_name`, or a container on the node",
@@ -144,11 +147,10 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             SupportLevel.IGNORED,
             container_name="each task has its own name, and other services resolve this service by its key",
             expose="services on the same network reach all of each other's ports",
-            links="services on the same network find each other by name; use a network alias for another name, and "
-            "`depends_on` for a start order",
             domainname="put the fully qualified name in `hostname`",
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
             pull_policy="a node pulls images that it does not have",
+            pull_refresh_after="each deploy looks up the tags of images",
             develop="this key applies only to local development",
             attach="a stack runs in the background; run `swarm svc logs` to see a service's output",
         ),
@@ -162,6 +164,9 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         ),
         **_mark_rejected("label_file", "use labels"),
         **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
+        **_mark_rejected(
+            "pre_start", "make each step a service, and wait for it with `condition: service_completed_successfully`"
+        ),
         **_mark_rejected("post_start pre_stop", "run these commands in the image's entrypoint instead"),
         **_mark_rejected(
             "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",

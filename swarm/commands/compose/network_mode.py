@@ -39,7 +39,7 @@ def parse_networking(fields: ComposeSection, key: str, scope: ComposeScope) -> S
     if not mode_text:
         uses, is_on_host = attachments.parse_networks(fields["networks"], key, scope)
         return ServiceNetworking(uses, NetworkMode.HOST if is_on_host else NetworkMode.DEFAULT)
-    if "networks" in fields:
+    if fields["networks"].value:
         element.refuse("cannot be used together with networks")
     kind, _, name = mode_text.partition(":")
     if mode_text == "none":

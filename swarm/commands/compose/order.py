@@ -18,6 +18,7 @@ from swarm.model.specs import (
     ServiceSpec,
     StartCondition,
 )
+from swarm.plan.services.revise import is_job
 from swarm.plan.start_order.cycles import find_dependency_cycle
 
 DEPENDENCY_SECTION = "services.NAME.depends_on.SERVICE"
@@ -58,6 +59,38 @@ def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope)
         )
         dependencies.append(dependency)
     return tuple(dependencies)
+
+
+def add_link_dependencies(services: Mapping[str, ComposeValue], specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+    """Make each service start after the services in its `links`. `specs` has the same order as `services`.
+
+    Docker Swarm ignores `links`, so a link that cannot be waited for is skipped with a warning instead of being an error.
+    """
+    specs_by_key = dict(zip(services, specs, strict=True))
+    after = {spec.name: spec.after for spec in specs}
+
+    def list_dependencies(name: str) -> list[str]:
+        return [dependency.service for dependency in after.get(name, ())]
+
+    for key, spec in specs_by_key.items():
+        links = services[key].entries().get("links") if isinstance(services[key].value, dict) else None
+        for item in links.items() if links is not None else ():
+            linked_key, _, alias = item.text().partition(":")
+            linked = specs_by_key.get(linked_key)
+            if alias and alias != linked_key:
+                item.warn(f"the name {alias} is ignored: add it to the network aliases of {linked_key}")
+            if linked is not None and linked.name in list_dependencies(spec.name):
+                continue
+            if linked is None or is_job(linked) or linked.mode == Replicated(0):
+                item.warn(f"sets no start order: {linked_key} is not a service that this file keeps running")
+                continue
+            after[spec.name] += (Dependency(linked.name),)
+            if find_dependency_cycle([spec.name], list_dependencies):
+                after[spec.name] = after[spec.name][:-1]
+                item.warn(f"sets no start order: {linked_key} already waits for {key}")
+            else:
+                item.warn("sets the start order only: to restart with the linked service, use depends_on with restart")
+    return [evolve(spec, after=after[spec.name]) for spec in specs]
 
 
 def find_awaited_jobs(services: Mapping[str, ComposeValue]) -> frozenset[str]:

@@ -129,7 +129,7 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
         dir=fields["working_dir"].text(),
         user=fields["user"].text(),
         groups=fields["group_add"].read_texts(),
-        dns=fields["dns"].read_texts(),
+        dns=tuple(filter(None, fields["dns"].read_texts())),
         dns_search=fields["dns_search"].read_texts(),
         dns_options=fields["dns_opt"].read_texts(),
         pid=PidMode(fields["pid"].read_keyword("host", default="default")),
@@ -262,25 +262,31 @@ def _read_env_file(
 
 
 def _parse_shm_size(element: ComposeValue) -> tuple[Mount, ...]:
-    size = element.read(parse.parse_size, 0)
+    size = element.read_quantity(parse.parse_size, 0)
     return (parse.make_shm_mount(size),) if size else ()
 
 
 def _parse_extra_hosts(element: ComposeValue) -> tuple[str, ...]:
-    """Parse `extra_hosts` into `NAME:IP` entries. As in Docker Swarm, list items without an address are skipped."""
+    """Parse `extra_hosts` into `NAME:IP` entries, one for each address of a name. As in Docker Swarm, list items
+    without an address are skipped.
+    """
     if not isinstance(element.value, list):
         return tuple(
             [
                 address.derive(f"{name}:{address.text()}").read(parse.parse_host_entry, "")
-                for name, address in element.entries().items()
+                for name, addresses in element.entries().items()
+                for address in addresses.items() or [addresses]
             ]
         )
     hosts = []
     for item in element.items():
         if re.match(r"[^:=]+\Z", item.text()):
             item.warn(f"{item.text()!r} has no address and is ignored: write NAME:IP, as in db:10.0.0.5")
-        else:
-            hosts.append(item.read(parse.parse_host_entry, ""))
+            continue
+        first, *addresses = item.text().split(",")
+        name = re.split("[:=]", first)[0]
+        for entry in (first, *[f"{name}:{address}" for address in addresses]):
+            hosts.append(item.derive(entry).read(parse.parse_host_entry, ""))
     return tuple(hosts)
 
 

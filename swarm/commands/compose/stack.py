@@ -131,7 +131,7 @@ def read_stack(
         ordered = order.break_dependency_cycles(
             ComposeValue(None, "depends_on", sources[0].name, findings), name, ordered
         )
-    specs = tuple(ordered)
+    specs = tuple(order.add_link_dependencies(services, ordered))
     for spec, element in zip(specs, services.values(), strict=True):
         parts.claim_name("service", spec.name, element)
     findings.problems.extend(f"{sources[0].name}: {text}" for text in find_failover_problems(parts.copies, specs))
@@ -213,7 +213,7 @@ class _TopLevelParser:
             if external is not None:
                 networks[key] = external
                 continue
-            driver = fields["driver"].text("overlay")
+            driver = fields["driver"].text() or "overlay"
             if driver == "bridge":
                 fields["driver"].warn("ignored: networks span all nodes")
             elif driver != "overlay":
@@ -315,7 +315,8 @@ class _TopLevelParser:
         """
         external = fields["external"]
         if isinstance(external.value, dict):
-            name = external.entries().get("name", evolve(external, value=None)).text(key)
+            name = external.entries().get("name", evolve(external, value=None)).text()
+            name = name or fields["name"].text() or key
         elif external.read_bool():
             name = fields["name"].text() or key
         else:

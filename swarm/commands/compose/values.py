@@ -6,6 +6,7 @@ any, the result is discarded.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from difflib import get_close_matches
 from enum import StrEnum
@@ -14,7 +15,8 @@ from typing import TypeVar
 from attrs import define, evolve, field, frozen
 
 from swarm.commands.compose.keys import SECTIONS, ComposeKeyTable, SupportLevel
-from swarm.commands.compose.source.coercion import coerce_like_compose
+from swarm.commands.compose.source.coercion import coerce_like_compose, resolve_number
+from swarm.commands.compose.source.dialect import name_invisible_character
 from swarm.commands.compose.source.text import SourceText, Value, find_location, shorten_message
 
 T = TypeVar("T")
@@ -115,7 +117,8 @@ class ComposeValue:
         if isinstance(self.value, dict):
             return {str(key): self.make_child(key, value, key.place) for key, value in self.value.items()}
         if self.value is not None:
-            self.refuse("expected a mapping of NAME: VALUE")
+            character = name_invisible_character(self.value) if isinstance(self.value, str) else ""
+            self.refuse("expected a mapping of NAME: VALUE" + (f"; {_advise_space(character)}" if character else ""))
         return {}
 
     def get_named_entries(self) -> dict[str, ComposeValue]:
@@ -135,8 +138,7 @@ class ComposeValue:
             if key.startswith("x-") and key not in schema:
                 continue
             if key not in schema:
-                suggestions = get_close_matches(key, schema, 1)
-                element.refuse("unknown key" + (f"; did you mean {suggestions[0]}?" if suggestions else ""))
+                element.refuse(_describe_unknown_key(key, schema))
             elif schema[key].fate is SupportLevel.REFUSED:
                 if not schema[key].usual or element.value != schema[key].usual:
                     element.refuse(f"not supported: {schema[key].workaround}")
@@ -179,7 +181,15 @@ class ComposeValue:
 
     def number(self, default: int = 0) -> int:
         """Parse the value as an integer."""
-        return self.read(parse_integer, default)
+        return self.read_quantity(parse_integer, default)
+
+    def read_quantity(self, parse: Callable[[str], T], default: T) -> T:
+        """Like `read`, for a key that may hold a YAML number. `parse` receives a whole number in decimal."""
+        if isinstance(self.value, str) and re.fullmatch(r"0\d+", self.value):
+            number = resolve_number(self.value)
+            if number.lstrip("0") != self.value.lstrip("0"):
+                self.warn(f"{self.value} has a leading zero, so it is read as octal ({number}), as in Docker")
+        return self.read(lambda text: parse(resolve_number(text)), default)
 
     def read_bool(self, default: bool = False) -> bool:
         return self.read(_parse_bool, default)
@@ -251,11 +261,23 @@ class ComposeSection:
         """
         primary = self[key]
         values = [
-            evolve(element, findings=ComposeDiagnostics()).read(parse, None) for element in (primary, alias_value)
+            evolve(element, findings=ComposeDiagnostics()).read_quantity(parse, None)
+            for element in (primary, alias_value)
         ]
         if None not in values and values[0] != values[1]:
             primary.refuse(f"{alias_value.path} has a different value")
         return alias_value if primary.value is None else primary
+
+
+def _describe_unknown_key(key: str, schema: ComposeKeyTable) -> str:
+    if character := name_invisible_character(key):
+        return f"unknown key; {_advise_space(character)}"
+    suggestions = get_close_matches(key, schema, 1)
+    return "unknown key" + (f"; did you mean {suggestions[0]}?" if suggestions else "")
+
+
+def _advise_space(character: str) -> str:
+    return f"it contains {character}: replace it with a regular space"
 
 
 def parse_integer(text: str) -> int:

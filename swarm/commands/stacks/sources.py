@@ -11,7 +11,7 @@ from swarm.commands.common.context import exit_with_usage_error
 from swarm.commands.common.input import describe_read_error, read_at_most
 from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
-from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX
+from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, decode_compose_file
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """The files to look for in the current directory, in order, when none is named."""
@@ -27,6 +27,14 @@ COMPOSE_FILE_VARIABLE = "COMPOSE_FILE"
 COMPOSE_SEPARATOR_VARIABLE = "COMPOSE_PATH_SEPARATOR"
 
 
+def read_process_environment() -> dict[str, str]:
+    """Return this process's variables. As in Docker Compose, `PWD` is set even if no shell started the command."""
+    try:
+        return {"PWD": os.getcwd(), **os.environ}
+    except FileNotFoundError:  # The working directory was removed.
+        return dict(os.environ)
+
+
 def load_environment(env_files: Sequence[str]) -> dict[str, str]:
     """Return the process's environment plus the variables of these env files. As in Docker Compose, a later file
     overrides an earlier one, and the environment overrides all. Exit with a usage error if a file cannot be used.
@@ -36,11 +44,11 @@ def load_environment(env_files: Sequence[str]) -> dict[str, str]:
     for path in env_files:
         try:
             text = read_file(path).decode(errors="surrogateescape")
-            variables |= parse_env_file(text, path, {**variables, **os.environ}, unset.append)
+            variables |= parse_env_file(text, path, {**variables, **read_process_environment()}, unset.append)
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
     output.warn(f"variable {name} is not set; defaulting to an empty string" for name in dict.fromkeys(unset))
-    return {**variables, **os.environ}
+    return {**variables, **read_process_environment()}
 
 
 def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | None = None) -> list[ComposeFile]:
@@ -49,11 +57,13 @@ def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | No
     `environment` replaces the process's environment and `.env` as the source of `COMPOSE_FILE`.
     """
     sources = []
-    for file in files or _find_default_files({**_read_dotenv(), **os.environ} if environment is None else environment):
+    for file in files or _find_default_files(
+        {**_read_dotenv(), **read_process_environment()} if environment is None else environment
+    ):
         try:
             data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
-            sources.append(ComposeFile(name, data.decode(), str(directory)))
+            sources.append(ComposeFile(name, decode_compose_file(data), str(directory)))
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"{file}: {describe_read_error(error)}")
     return sources
@@ -87,6 +97,6 @@ def _read_dotenv() -> dict[str, str]:
     """Return the variables in `.env`. Errors in it are reported later, when the Compose files are interpolated."""
     try:
         text = read_file(ENVIRONMENT_FILE).decode(errors="surrogateescape")
-        return parse_env_file(text, ENVIRONMENT_FILE, os.environ, lambda name: None)
+        return parse_env_file(text, ENVIRONMENT_FILE, read_process_environment(), lambda name: None)
     except (OSError, ValueError):
         return {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
@@ -27,7 +26,7 @@ from swarm.commands.stacks import releases
 from swarm.commands.stacks.images import ResolveImagePolicy as ResolveImagePolicy
 from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
-from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file
+from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file, read_process_environment
 from swarm.commands.stacks.stepwise import StepwiseDeploy
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
@@ -63,7 +62,8 @@ def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
 
 def _load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
     try:
-        stack = read_stack(name, files, environment or os.environ, read_file, reads_dotenv=environment is None)
+        variables = environment or read_process_environment()
+        stack = read_stack(name, files, variables, read_file, reads_dotenv=environment is None)
     except ComposeError as error:
         _exit_with_compose_errors(error)
     output.warn(stack.warnings)
@@ -77,7 +77,7 @@ def print_config(context: Context, files: Sequence[str], env_files: Sequence[str
     """
     environment = load_environment(env_files) if env_files else None
     sources = load_compose_files(files, environment)
-    stack, variables = _load_stack("stack", sources, environment), environment or os.environ
+    stack, variables = _load_stack("stack", sources, environment), environment or read_process_environment()
     merged = read_files(STACK_NAME_PLACEHOLDER, sources, variables, read_file, reads_dotenv=not env_files)[0]
     tree = escape_variables(resolve_paths(merged, sources[0].directory, variables))
     context.show(

@@ -20,7 +20,7 @@ _DURATION_PART_PATTERN = re.compile(r"(\d{1,18}(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|
 
 def parse_duration_s(text: str) -> float:
     """Parse a duration such as `500ms`, `10s`, `1m30s` or `2h` into seconds. A bare number means seconds."""
-    stripped = text.strip().lower()
+    stripped = text.strip().lower().removeprefix("+").replace("\N{GREEK SMALL LETTER MU}", "\N{MICRO SIGN}")
     if re.fullmatch(r"\d{1,18}(\.\d*)?|\.\d+", stripped):
         return float(stripped)
     parts = _DURATION_PART_PATTERN.findall(stripped)

@@ -77,7 +77,7 @@ VALUES: dict[str, str] = {
         mem_reservation: 64m, pids_limit: 9, scale: 2, restart: no, shm_size: 64m, ports: ['80:80'], network_mode: host,
         dns: 192.0.2.53, dns_search: [a.example], dns_opt: ['timeout:1'], pid: host, oom_score_adj: 9,
         devices: [/dev/fuse], privileged: true, ipc: host, uts: host, userns_mode: host, cgroup: host, runtime: runsc, gpus: all,
-        extends: other, build: ., depends_on: [other], x-at-most-one: true, x-time-limit: 1m,
+        extends: other, build: ., depends_on: [other], links: [other], x-at-most-one: true, x-time-limit: 1m,
         x-routes: ['a.example:80']
     }""",
     "services.NAME.x-routes[]": """{

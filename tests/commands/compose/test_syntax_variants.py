@@ -125,7 +125,7 @@ def test_common_decimal_mode_does_not_warn(text: str) -> None:
     assert [it.mode for it in stack.services[0].task.files] == [int(text)] and not stack.warnings
 
 
-@pytest.mark.parametrize("text", ["0x1FF", "99999", "02777", "'288'", "rw"])
+@pytest.mark.parametrize("text", ["0xFFFF", "99999", "02777", "'288'", "rw"])
 def test_invalid_file_mode_is_rejected(text: str) -> None:
     with pytest.raises(ComposeError, match="is not a mode: write it in octal"):
         service(f"configs: [{{source: c, mode: {text}}}]", "configs: {c: {content: x}}")
@@ -235,7 +235,7 @@ def test_static_gateway_and_ip_address_produce_warnings() -> None:
         ("mem_limit: 5m", "mem_limit", "it must be 0 or at least 6 MiB"),
         ("working_dir: srv", "working_dir", "is not an absolute path"),
         ("volumes: ['/a:/b', {type: bind, source: /c, target: /}]", "volumes[1].target", "cannot be the container's root"),
-        ("volumes: ['/a:/b', '/c:/b/']", "volumes[1]", "'/b' is used twice"),
+        ("volumes: ['/a:/b'], tmpfs: [/b/]", "tmpfs[0]", "'/b' is used twice"),
         ("healthcheck: {test: 'true', interval: 1us}", "healthcheck.interval", "it must be 1 ms or more"),
         ("logging: {driver: json-file, options: {max_size: 1m}}", "logging.options.max_size", "did you mean max-size?"),
         ("logging: {driver: local, options: {max-file: none}}", "logging.options.max-file", "a positive integer"),
@@ -315,7 +315,7 @@ def test_warning_for_many_services_is_reported_once() -> None:
     text = "services:\n  a: {image: x, expose: [1], links: [b]}\n  b: {image: x, expose: [2]}\n  c: {image: x, expose: [3]}"
     first, second = stack_of(text).warnings
     assert first.startswith("c:2: services.a.expose: ignored: ") and first.endswith(" (also in line 3, 4)")
-    assert second.startswith("c:2: services.a.links: ignored: ") and "also" not in second
+    assert second.startswith("c:2: services.a.links[0]: sets the start order only") and "also" not in second
 
 
 def test_warning_does_not_show_the_value() -> None:

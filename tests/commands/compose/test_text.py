@@ -41,7 +41,7 @@ def test_own_keys_override_merged_keys_and_first_merge_source_wins() -> None:
         ("a: [", "f:2: invalid YAML"),
         ("a: 1\na: 2", "f:2: a is given twice"),
         ("\na: !own x", "f:2: the tag !own is not supported"),
-        ("a: !!binary eA==", "binary is not supported"),
+        ("a: !!binary /w==", "must be UTF-8 text in base64"),
         ("{[a]: b}", "a key must be a string"),
         ("<<: 1", "<< requires a mapping"),
         ("a: &a [*a]", "f:1: the anchor &a is not defined"),

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from decimal import Decimal
 
+from swarm.commands.compose.source.text import SourceText
+
 _INTEGER_PATTERN = re.compile(r"[-+]?(?:0[xX][0-9a-fA-F]+|0b[01]+|0o[0-7]+|0[0-7]*|[1-9]\d*)\Z")
 _FLOAT_PATTERN = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?\Z")
 _DATE_PATTERN = re.compile(r"\d{4}-\d{1,2}-\d{1,2}(?:(?:[Tt]|[ \t]+)\d{1,2}:\d\d:\d\d\S*)?\Z")
@@ -33,6 +35,17 @@ def coerce_like_compose(text: str) -> str:
         integer = _parse_integer(digits)
         return text if text == "-0" else str(integer) if abs(integer) < 1 << 64 else _format_float(float(integer))
     return _format_float(float(digits)) if _FLOAT_PATTERN.match(digits) and abs(float(digits)) != float("inf") else text
+
+
+def resolve_number(text: str) -> str:
+    """Return an unquoted whole number, such as `65_536`, `0x50`, `010` or `2.0`, in decimal. Return other text unchanged."""
+    is_plain = isinstance(text, SourceText) and text.is_plain
+    if not is_plain or not text or text[0] not in "+-.0123456789" or len(text) > _NUMBER_LENGTH_MAX:
+        return text
+    digits = text.replace("_", "")
+    if _INTEGER_PATTERN.match(digits):
+        return str(_parse_integer(digits))
+    return str(int(float(digits))) if _FLOAT_PATTERN.match(digits) and float(digits).is_integer() else text
 
 
 def _parse_integer(text: str) -> int:

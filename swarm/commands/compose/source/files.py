@@ -16,7 +16,7 @@ from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.merge import apply_merge_tags, finalize_merge, merge_values
 from swarm.commands.compose.source.paths import FileReader, make_absolute, resolve_paths
 from swarm.commands.compose.source.syntax import parse_documents
-from swarm.commands.compose.source.text import ComposeError, SourceText, Value, find_location
+from swarm.commands.compose.source.text import ComposeError, SourceText, Value, decode_compose_file, find_location
 from swarm.commands.compose.source.variables import interpolate_tree
 
 ENVIRONMENT_FILE = ".env"
@@ -121,7 +121,7 @@ class _ComposeLoader:
         try:
             if len(self._opened) > INCLUDED_FILES_MAX:
                 raise ValueError(f"more than {INCLUDED_FILES_MAX} files are included or extended")
-            return ComposeFile(path, self.read(path).decode(), dirname(path))
+            return ComposeFile(path, decode_compose_file(self.read(path)), dirname(path))
         except (OSError, ValueError) as error:
             self._record_error(reference, f"{path} cannot be read: {describe_read_error(error)}")
             return None

@@ -7,7 +7,7 @@ that, then `merge_values`, and finally `finalize_merge`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from posixpath import join
+from posixpath import join, normpath
 from typing import TypeAlias
 
 from swarm.commands.compose.source.text import MergeTag, SourceText, Value
@@ -190,11 +190,11 @@ def _get_volume_key(value: Value) -> _MergeKey:
     """Return the path at which a volume is mounted in the container."""
     if isinstance(value, dict):
         target = value.get(SourceText("target"))
-        return (target,) if isinstance(target, SourceText) else None
+        return (normpath(target),) if isinstance(target, SourceText) else None
     if not isinstance(value, SourceText):
         return None
     source, colon, rest = value.partition(":")
-    return (rest.partition(":")[0] if colon else source,)
+    return (normpath(rest.partition(":")[0] if colon else source),)
 
 
 def _get_file_key(value: Value, directory: str) -> _MergeKey:

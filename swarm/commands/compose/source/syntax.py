@@ -1,18 +1,20 @@
 """Parses YAML into Compose trees, enforcing size limits while parsing.
 
 Scalars are kept as written, including `yes`, `1.10` and `22:22`, which YAML 1.1 would read as True, 1.1 and 1342. Every
-string records its line. The parser is libyaml, which accepts what Docker Compose accepts, including tabs between
-tokens.
+string records its line. The parser is libyaml; `dialect.py` covers the syntax that only Docker Compose's parser
+accepts.
 """
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Iterator
 from typing import NoReturn
 
 import yaml
 from attrs import frozen
 
+from swarm.commands.compose.source import dialect
 from swarm.commands.compose.source.text import (
     TOO_LARGE_MESSAGE,
     TOTAL_CHARACTERS_MAX,
@@ -27,6 +29,8 @@ VALUES_PER_FILE_MAX = 100_000
 """The maximum number of values in a YAML file after aliases are expanded. Without a limit, nine lines of aliases could
 expand to a billion values.
 """
+REPARSED_CHARACTERS_MAX = 1 << 25
+"""The maximum total length of the repeated parses of a file, one for each construct that `dialect.py` rewrites."""
 
 _YAML_LOADER_CLASS: type[yaml.SafeLoader] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The YAML loader. Falls back to the pure-Python parser, about 30 times slower, if PyYAML was built without libyaml."""
@@ -40,15 +44,29 @@ _BACKUP_COMMA_KEYS = ("keep", "schedule")
 
 def parse_documents(text: str, file: str) -> list[Value]:
     """Parse a file into one tree per YAML document. Raises `ComposeError` with the line of a syntax error."""
-    reader = _TreeBuilder(text, file)
-    try:
-        return list(reader.read_documents())
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        line = f":{mark.line + 1}" if mark else ""
-        raise ComposeError([f"{file}{line}: invalid YAML: {error.problem or error.context}"]) from None
-    except yaml.YAMLError as error:
-        raise ComposeError([f"{file}: invalid YAML: {' '.join(str(error).split())}"]) from None
+    text = dialect.hide_control_characters(text.removeprefix("\ufeff"))
+    remaining = REPARSED_CHARACTERS_MAX
+    while True:
+        try:
+            return list(_TreeBuilder(text, file).read_documents())
+        except yaml.MarkedYAMLError as error:
+            remaining -= len(text)
+            rewritten = dialect.rewrite_rejected_syntax(text, error) if remaining > 0 else None
+            if rewritten is None:
+                line, reason = dialect.explain_syntax_error(text, error)
+                raise ComposeError([f"{file}{f':{line}' if line else ''}: invalid YAML: {reason}"]) from None
+            text = rewritten
+        except yaml.YAMLError as error:
+            raise ComposeError([f"{file}: invalid YAML: {' '.join(str(error).split())}"]) from None
+
+
+def _is_merge_key(event: yaml.Event) -> bool:
+    """Return True for `<<` without quotes, and for `!!merge <<`, which is how yq writes it."""
+    return (
+        isinstance(event, yaml.ScalarEvent)
+        and event.value == _YAML_MERGE_KEY
+        and (event.implicit[0] or event.tag == f"{_STANDARD_TAG_PREFIX}merge")
+    )
 
 
 def _rejoin_comma_values(settings: dict[SourceText, Value]) -> dict[SourceText, Value]:
@@ -95,7 +113,7 @@ class _TreeBuilder:
     def read_documents(self) -> Iterator[Value]:
         for event in self._events:
             if isinstance(event, yaml.DocumentStartEvent):
-                self._anchors.clear()
+                # As in Docker Compose, the anchors of earlier documents stay defined.
                 yield self._read_value(next(self._events), 0)[0]
 
     def _read_value(self, event: yaml.Event, depth: int) -> tuple[Value, MergeTag]:
@@ -127,7 +145,8 @@ class _TreeBuilder:
     def _resolve_alias(self, event: yaml.AliasEvent, depth: int) -> Value:
         anchored = self._anchors.get(event.anchor or "")
         if anchored is None:
-            self._raise_compose_error(event, f"the anchor &{event.anchor} is not defined before this alias")
+            name = dialect.restore_anchor_name(event.anchor or "")
+            self._raise_compose_error(event, f"the anchor &{name} is not defined before this alias")
         self._values += anchored.values
         self._count_characters(event, anchored.characters)
         self._check_depth(event, depth + anchored.height)
@@ -143,7 +162,7 @@ class _TreeBuilder:
         tag: str = event.tag  # type: ignore[attr-defined]  # every node event except an alias has a tag
         if tag in (MergeTag.RESET, MergeTag.OVERRIDE):
             return MergeTag(tag)
-        if tag != "!" and (not tag.startswith(_STANDARD_TAG_PREFIX) or tag == f"{_STANDARD_TAG_PREFIX}binary"):
+        if tag != "!" and not tag.startswith(_STANDARD_TAG_PREFIX):
             self._raise_compose_error(event, f"the tag {tag} is not supported")
         return MergeTag.NONE
 
@@ -155,7 +174,22 @@ class _TreeBuilder:
 
     def _make_text(self, event: yaml.ScalarEvent, is_plain: bool = True) -> SourceText:
         self._count_characters(event, len(event.value))
-        return SourceText(event.value, self._format_location(event), is_plain)
+        text = dialect.restore_control_characters(event.value)
+        if event.tag == f"{_STANDARD_TAG_PREFIX}binary":
+            try:
+                text = b64decode("".join(text.split()), validate=True).decode()
+            except ValueError:
+                self._raise_compose_error(event, "a !!binary value must be UTF-8 text in base64")
+        return SourceText(text, self._format_location(event), is_plain)
+
+    def _read_key(self, event: yaml.Event, depth: int) -> SourceText:
+        """Read a key, which may be an alias or have an anchor. The result is a new object, so it can be given a tag."""
+        if isinstance(event, yaml.ScalarEvent) and event.anchor is None:
+            return self._make_text(event)
+        key = self._read_value(event, depth)[0] if isinstance(event, yaml.ScalarEvent | yaml.AliasEvent) else None
+        if not isinstance(key, SourceText):
+            self._raise_compose_error(event, "a key must be a string")
+        return SourceText(key, self._format_location(event))
 
     def _read_sequence(self, depth: int) -> list[Value]:
         items = []
@@ -176,11 +210,9 @@ class _TreeBuilder:
         for event in self._events:
             if isinstance(event, yaml.MappingEndEvent):
                 break
-            if not isinstance(event, yaml.ScalarEvent):
-                self._raise_compose_error(event, "a key must be a string")
-            key = self._make_text(event)
+            key = self._read_key(event, depth)
             value, tag = self._read_value(next(self._events), depth + 1)
-            if key == _YAML_MERGE_KEY and event.implicit[0]:
+            if _is_merge_key(event):
                 inherited: dict[SourceText, Value] = {}
                 for source in reversed(value) if isinstance(value, list) else [value]:
                     if not isinstance(source, dict):

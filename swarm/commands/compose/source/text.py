@@ -5,6 +5,7 @@ The meaning of a value is determined by its key rather than by YAML's type rules
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
@@ -60,6 +61,11 @@ class ComposeError(Exception):
         self.warnings = tuple(warnings)
         self.problems = [shorten_message(problem) for problem in sorted(problems, key=_parse_location)]
         """The error messages, sorted by line."""
+
+
+def decode_compose_file(data: bytes) -> str:
+    """Decode a Compose file: as UTF-16 if it starts with that byte order mark, as PowerShell writes it, else as UTF-8."""
+    return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
 
 
 def _parse_location(problem: str) -> tuple[str, int]:
