@@ -84,36 +84,32 @@ def test_placeholders_are_expanded(text: str, expanded: str) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("{{.Service.Nmae}}", ["{{.Service.Nmae}}", ".Service.Name", "join"]),
+        ("{{.Service.Nmae}}", ["{{.Service.Nmae}}", ".Service.Name"]),
         ("{{.Foo}}", [".Foo", "known:"]),
         ("{{.Service.Labels.nope}}", ["nope", "tier"]),
-        ('{{index .Service.Labels "nope"}}', ["nope", "com.example/zone"]),
-        ("{{.Service.Labels}}", ["index"]),
-        ("{{.Task.Secrets}}", ["map"]),
-        ('{{index (index .Service "Labels") "nope"}}', ["there is no 'nope'", "tier"]),
-        ("{{.Service}}", ["map"]),
+        ('{{index .Task.Secrets "nope"}}', ["no secret 'nope'"]),
+        ('{{index .Service "nope"}}', ["there is no field 'nope'", "Labels"]),
+        ("{{.}}", ["whole context is not supported"]),
         ("{{.Service.Name.First}}", ["First"]),
         ("{{}}", ["empty"]),
         ("{{.Task.Slot", ["not closed", '{{"{{"}}']),
-        ("{{.Task.Slot | .Task.ID}}", ["followed by a function", '{{"{{"}}']),
+        ("{{.Task.Slot | .Task.ID}}", ["followed by a function"]),
         ("{{if .Task.Slot}}x", ["no {{end}}", '{{"{{"}}']),
         ("{{if .Task.Slot}}x{{else}}{{else}}{{end}}", ["two {{else}}"]),
         ("{{if .Task.Slot}}x{{else .Task.ID}}{{end}}", ["else if"]),
-        ("{{if .Task.Slot}}x{{else}}{{.Nope}}{{end}}", [".Nope", "known:"]),
         ("{{if}}x{{end}}", ["not complete"]),
         ("x{{end}}", ["{{end}} has no matching"]),
-        ("{{if .Task.ID}}" * 20 + "{{end}}" * 20, ["nested conditionals"]),
+        ("{{if .Task.ID}}" * 40 + "{{end}}" * 40, ["nested conditionals"]),
         ("{{eq .Task.Slot}}", ["`eq` compares"]),
         ("{{not}}", ["`not` requires"]),
         ("{{and}}", ["`and` requires"]),
         ("{{.Names}}", [".Names", '{{"{{"}}']),
-        ("{{printf .Task.Slot}}", ["'printf'"]),
-        ("{{.Task.Slot .Task.ID}}", [".Task.ID"]),
-        ("{{index .Service.Labels}}", ["`index` takes"]),
+        ("{{upper .Task.Slot}}", ["'upper' is not a function", "printf"]),
+        ("{{.Task.Slot .Task.ID}}", ["only a function can take arguments"]),
         ("{{index .Service.Name .Service.Name}}", ["`index` takes"]),
         ("{{join}}", ["`join` takes"]),
         ("{{join (index .Service.Labels `tier`}}", ["parenthesis"]),
-        ("{{(((((((((((((((((((((((.Task.ID}}", ["not complete"]),
+        ("{{(((((((((((((((((((((((.Task.ID}}", ["parenthesis"]),
         ("{{.Task.Slot + 1}}", ["'+'", '{{"{{"}}']),
         ("{{$x}}", ["'$x'"]),
         ('{{"open}}', ["not closed"]),
@@ -202,13 +198,13 @@ def render_file(text: str, use: FileReference = CONFIG) -> str:
         ('{{secret "password"}}|{{ secret "db-password" }}', "s3cret {{.No}}\ufffd|s3cret {{.No}}\ufffd"),
         ('{{env "MODE"}}{{env "WHO"}}{{env "BARE"}}{{env "NONE"}}', "fast3"),
         ('{{if eq (env "MODE") "fast"}}quick{{else}}slow{{end}}{{/* a remark */}}', "quick"),
-        ('{{config "settings" | len}}', None),
+        ('{{config "settings" | trim}}', None),
     ],
 )
 def test_templated_config_is_rendered(text: str, found: str | None) -> None:
     if found is None:
         with pytest.raises(
-            ExecutorError, match=r"config settings: .*'len' is not a function; known: .*, env, secret, config"
+            ExecutorError, match=r"config settings: .*'trim' is not a function; known: .*, env, secret, config"
         ):
             render_file(text)
     else:
@@ -218,7 +214,7 @@ def test_templated_config_is_rendered(text: str, found: str | None) -> None:
 def test_template_errors_name_missing_secret_but_hide_secret_content() -> None:
     with pytest.raises(ExecutorError, match=r"the task has no secret 'key' \(available: db-password, password\)"):
         render_file('{{secret "key"}}')
-    with pytest.raises(ExecutorError, match=r"secret db-password: the template has an invalid placeholder$"):
+    with pytest.raises(ExecutorError, match=r"secret db-password: line 1: unknown function; (?!.*hunter2)"):
         render_file("hunter2 {{hunter2}}", SECRET)
 
 

@@ -16,13 +16,15 @@ from swarm.executors.base import ExecutorError
 from swarm.model.rules.limits import PLACEHOLDERS_MAX
 from swarm.model.specs import ContainerSpec, FileReference, Mount, ProcessSpec, RuntimeSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
+from swarm.model.templates.files import FILE_PLACEHOLDERS_MAX
+from swarm.model.templates.specs import _has_cluster_placeholder
 from swarm.model.text.templates import (
-    EXPANSION_CHARACTERS_MAX,
     ExpansionBudget,
     TemplateError,
     TemplateLimitError,
     expand_template,
 )
+from swarm.model.text.templates.budget import EXPANSION_CHARACTERS_MAX
 from tests.executors.test_template import CONFIG, SECRET, VALUES, render_file, workload
 
 
@@ -120,7 +122,7 @@ def test_file_over_budget_fails_task_with_reason(use: FileReference, text: str, 
 
 
 def test_file_may_have_thousands_of_placeholders() -> None:
-    assert render_file("{{.Task.Slot -}}\n" * template.FILE_PLACEHOLDERS_MAX) == "3" * template.FILE_PLACEHOLDERS_MAX
+    assert render_file("{{.Task.Slot -}}\n" * FILE_PLACEHOLDERS_MAX) == "3" * FILE_PLACEHOLDERS_MAX
 
 
 def test_growth_of_all_files_of_a_task_is_limited() -> None:
@@ -141,7 +143,7 @@ def test_prefilter_finds_the_same_misspellings_as_difflib(pieces: list[str]) -> 
     text = "".join(pieces)
     names = re.findall(r"(?<![\w.)])\.([A-Za-z_]\w*)", text)
     expected = any(get_close_matches(name, ("Service", "Node", "Task"), 1, 0.75) for name in names)
-    assert template._has_cluster_placeholder(text, ExpansionBudget()) is expected
+    assert _has_cluster_placeholder(text, ExpansionBudget()) is expected
 
 
 @pytest.mark.parametrize("item", ["10.0.0.1,", "www.example.com.,", "... "])

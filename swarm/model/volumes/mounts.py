@@ -17,7 +17,7 @@ from swarm.model.specs import (
     ServiceSpec,
 )
 from swarm.model.states import MountType
-from swarm.model.text.templates import TemplateError, TemplateValue, expand_template
+from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateValue, expand_template
 
 VOLUME_GROUP_PREFIX = "group:"
 """The prefix that marks a mount's source as the name of a CSI volume group."""
@@ -102,7 +102,8 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
     Each slot may have its own volume, as in `data-{{.Task.Slot}}`. A volume that is named after a node or a task is
     never used elsewhere, so it is omitted.
     """
-    sources_by_name: dict[str, str] = {}
+    # The node expands the sources within one budget too, so a task whose names exceed it here can never start.
+    sources_by_name, budget = dict[str, str](), ExpansionBudget()
     for source in sorted(find_local_volumes(spec)):
         values: dict[str, TemplateValue] = {
             "Service": {"ID": str(service_id), "Name": spec.name, "Labels": dict(spec.labels)},
@@ -110,7 +111,7 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
         }
         # Node and task placeholders have no value here, so they raise, which skips the volume.
         with suppress(TemplateError):
-            sources_by_name[expand_template(source, values)] = source
+            sources_by_name[expand_template(source, values, budget=budget)] = source
     return sources_by_name
 
 

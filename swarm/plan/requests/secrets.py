@@ -23,6 +23,7 @@ from swarm.model.rules.spec_changes import describe_file_changes
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.model.templates.files import describe_file_error, find_file_template_error
 from swarm.model.text.quote import quote_input
 from swarm.plan.ingress.logins import check_login_secret
 from swarm.plan.requests.in_use import (
@@ -57,6 +58,7 @@ def create_file(view: StoreView, request: CreateFileParameters, now: Instant) ->
         driver=request.driver,
     )
     _validate_file(file)
+    _validate_template(view, file)
     return (Create(file),)
 
 
@@ -95,6 +97,7 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
     group: Transaction = ()
     if file != newest:
         _validate_file(file, newest)
+        _validate_template(view, file)
         number = view.files.compute_next_number(file.kind, file.name)
         file = evolve(file, number=number, created_at=now, version=view.version)
         group = (Create(file),)
@@ -195,6 +198,18 @@ def _validate_file(file: ClusterFile, old_file: ClusterFile | None = None) -> No
         wrong = [*wrong, f"unknown template driver {quote_input(file.template)}: use {TEMPLATE_DRIVER}"]
     if wrong:
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
+
+
+def _validate_template(view: StoreView, file: ClusterFile) -> None:
+    """Raise INVALID if the file is a new template that has a mistake.
+
+    An earlier release may have stored an invalid template. Its labels can still change, and a stack can roll back to it.
+    """
+    versions = view.files.get_versions(file.kind, file.name)
+    if not file.template or any(stored.template and stored.data == file.data for stored in versions):
+        return
+    if error := find_file_template_error(file.data):
+        raise SwarmError(ErrorCode.INVALID, describe_file_error(file.kind, file.name, error))
 
 
 def _check_transaction_size(file: ClusterFile, transaction: Transaction, service_count: int) -> None:

@@ -27,6 +27,7 @@ from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import ContainerSpec, Global, Replicated, ServiceSpec, StartCondition
 from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.model.templates.specs import warn_about_unexpanded_templates
 from swarm.model.text.quote import quote_input
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
@@ -54,9 +55,7 @@ from swarm.plan.start_order.cycles import find_cycle_with_spec
 from swarm.plan.volumes.scaling import find_scale_up_warnings
 
 TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]
-"""A function that raises `ValueError` if a spec has an invalid template placeholder. The implementation is
-`executors.template.check`, which `plan` cannot import.
-"""
+"""A function that raises `ValueError` if a spec has an invalid template placeholder. See `validate_templates`."""
 
 REVISION_MESSAGE_LENGTH_MAX = 200
 """The maximum number of characters in the `--message` that describes a change."""
@@ -88,6 +87,7 @@ def check_spec(
         *warn_about_unpublished_ports(view, spec),
         *_warn_about_held_ports(view, spec),
         *warn_about_routes(view, spec),
+        *warn_about_unexpanded_templates(spec),
     )
     return (
         *warnings,

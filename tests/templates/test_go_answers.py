@@ -1,0 +1,46 @@
+"""Tests template expansion against Go's recorded answers. `compare.py` records them."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from contextlib import suppress
+
+from swarm.model.text.templates import ExpansionBudget, TemplateError
+from swarm.model.text.templates.basic import BasicEvaluator
+from swarm.model.text.templates.checker import Checker
+from swarm.model.text.templates.parser import parse_template
+from swarm.model.text.templates.values import decode_text
+from tests.templates.compare import ANSWERS_PATH, Outcome, compare_with_answer
+from tests.templates.examples import EXAMPLES
+from tests.templates.generator import TABLES, VALUES
+
+ANSWERS: dict[str, str | None] = dict(map(json.loads, ANSWERS_PATH.read_text().splitlines()))
+
+
+def test_generated_templates_expand_as_in_go_or_are_refused_by_name() -> None:
+    outcomes = {text: compare_with_answer(text, answer)[0] for text, answer in ANSWERS.items()}
+    assert [text for text, outcome in outcomes.items() if outcome is Outcome.DIFFERENT] == []
+    counts = Counter(outcomes.values())
+    assert counts[Outcome.SAME_OUTPUT] > 1000 and counts[Outcome.REFUSED] + counts[Outcome.TOLERATED] < 60, counts
+
+
+def test_examples_agree_with_go_exactly() -> None:
+    for text in EXAMPLES:
+        assert compare_with_answer(text, ANSWERS[text])[0] in (Outcome.SAME_OUTPUT, Outcome.BOTH_FAIL), text
+
+
+def test_basic_language_agrees_with_go_wherever_it_succeeds() -> None:
+    outputs = {}
+    for text in (text for text, answer in ANSWERS.items() if answer is not None):
+        with suppress(TemplateError):
+            template = parse_template(text, TABLES, ExpansionBudget(), requires_basic=True)
+            outputs[text] = decode_text(BasicEvaluator(template, VALUES, TABLES, ExpansionBudget()).render())
+    assert len(outputs) > 100 and outputs == {text: ANSWERS[text] for text in outputs}
+
+
+def test_checker_accepts_what_go_expands_unless_a_skipped_part_is_wrong() -> None:
+    for text, answer in ANSWERS.items():
+        has_skipped_parts = any(word in text for word in ("if", "with", "range", "and", "or", "eq"))
+        if not has_skipped_parts and compare_with_answer(text, answer)[0] is Outcome.SAME_OUTPUT:
+            Checker(parse_template(text, TABLES, ExpansionBudget()), VALUES, TABLES, ExpansionBudget()).render()
