@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarm.commands.common import parse
 from swarm.commands.compose.values import ComposeSection, ComposeValue, parse_integer
+from swarm.model.rules.validate import NANO_CPUS_MIN
 from swarm.model.specs import (
     GenericResource,
     Global,
@@ -55,7 +56,7 @@ def parse_resources(fields: ComposeSection, resources: ComposeSection) -> Resour
     return ResourceRequirements(
         limits=Resources(nano_cpus=cpus, memory_bytes=memory),
         reservations=Resources(
-            nano_cpus=reserved["cpus"].read_quantity(parse.parse_cpus, 0),
+            nano_cpus=_parse_cpu_reservation(reserved["cpus"]),
             memory_bytes=reserved.get_with_alias("memory", fields["mem_reservation"], parse.parse_size).read_quantity(
                 parse.parse_size, 0
             ),
@@ -92,6 +93,14 @@ def _parse_gpu_request(item: ComposeValue) -> str:
     ids = device["device_ids"].read_texts()
     count = device["count"].text()
     return f"device={','.join(ids)}" if ids else "all" if count in ("", "-1") else count
+
+
+def _parse_cpu_reservation(element: ComposeValue) -> int:
+    nano_cpus = element.read_quantity(parse.parse_cpus, 0)
+    if 0 < nano_cpus < NANO_CPUS_MIN:
+        element.warn(f"rounded up to {NANO_CPUS_MIN / 1e9:g} cores, the smallest reservation")
+        return NANO_CPUS_MIN
+    return nano_cpus
 
 
 def _parse_memory(text: str) -> int:

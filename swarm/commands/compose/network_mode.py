@@ -1,8 +1,10 @@
 """Parses `network_mode`, which selects the host network, no network, the network of another service or container, or a
-network declared in the file.
+network by its name.
 """
 
 from __future__ import annotations
+
+from collections.abc import Container
 
 from attrs import evolve, frozen
 
@@ -10,7 +12,9 @@ from swarm.commands.compose import attachments
 from swarm.commands.compose.scope import ComposeScope, qualify_name
 from swarm.commands.compose.source.text import SourceText
 from swarm.commands.compose.values import ComposeSection, ComposeValue
+from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ContainerSpec, NetworkAttachment
+from swarm.model.stacks import ExternalObject
 from swarm.model.states import NetworkMode
 
 
@@ -32,6 +36,16 @@ def get_container_name(service: ComposeValue) -> str:
     return value if isinstance(value, str) else ""
 
 
+def find_undeclared_network(service: ComposeValue, declared: Container[str]) -> ExternalObject | None:
+    """Return the network that a service's `network_mode` names, unless it is a keyword or one of the `declared` keys."""
+    name = service.value.get(SourceText("network_mode")) if isinstance(service.value, dict) else None
+    if not isinstance(name, SourceText) or name in ("host", "bridge", "none") or name in declared:
+        return None
+    if find_name_problem(name, "network"):
+        return None
+    return ExternalObject("network", str(name), f"{name.place}: {service.path}.network_mode")
+
+
 def parse_networking(fields: ComposeSection, key: str, scope: ComposeScope) -> ServiceNetworking:
     """Parse a service's `network_mode` and `networks`."""
     element = fields["network_mode"]
@@ -48,6 +62,10 @@ def parse_networking(fields: ComposeSection, key: str, scope: ComposeScope) -> S
         return ServiceNetworking(of=_resolve_shared_network(fields, kind, name, scope))
     if mode_text in scope.networks:
         return ServiceNetworking((NetworkAttachment(scope.networks[mode_text], (key,)),))
+    if network := find_undeclared_network(fields.place, scope.local_networks):
+        if network.name not in scope.networks.values():
+            element.warn(f"{network.name} is not declared in the file, so it is treated as an external network")
+        return ServiceNetworking((NetworkAttachment(network.name, (key,)),))
     mode = element.read_keyword("host", "bridge", default="bridge")
     return ServiceNetworking(mode=NetworkMode.HOST if mode == "host" else NetworkMode.DEFAULT)
 

@@ -6,13 +6,15 @@ Files are read through a function that the caller provides. All problems are rep
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Interface
 
 from attrs import asdict, evolve, field, frozen
 
 from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK
 from swarm.commands.compose.backups import BACKUP_KEY, parse_backup
-from swarm.commands.compose.network_mode import get_container_name
+from swarm.commands.compose.network_mode import find_undeclared_network, get_container_name
 from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles
 from swarm.commands.compose.source.files import ComposeFile, load_compose_files
@@ -27,7 +29,7 @@ from swarm.commands.compose.volumes import (
     parse_replication,
 )
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.subnets import NetworkSpec, find_subnet_problem
+from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, NetworkSpec, find_subnet_problem
 from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.validate import find_name_problem
@@ -38,6 +40,14 @@ from swarm.model.states import FileKind, MountType
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 MTU_OPTION = "com.docker.network.driver.mtu"
+_DEFAULT_BRIDGE_OPTIONS = {
+    "com.docker.network.bridge.default_bridge": "false",
+    "com.docker.network.bridge.enable_icc": "true",
+    "com.docker.network.bridge.enable_ip_masquerade": "true",
+    "com.docker.network.bridge.host_binding_ipv4": "0.0.0.0",
+    "com.docker.network.enable_ipv6": "false",
+}
+"""The options of Docker's bridge driver that are accepted with their default value, which has no effect."""
 
 
 @frozen
@@ -140,6 +150,10 @@ def read_stack(
     ]
     if findings.problems:
         raise ComposeError(findings.problems, unset)
+    declared = {*networks, *[network.name for network in networks.values()]}
+    for element in services.values():
+        if undeclared := find_undeclared_network(element, declared):
+            networks[undeclared.name] = undeclared
     # Only the networks and external objects that a service uses are created or required.
     used = {("network", use.name) for spec in specs for use in spec.task.networks}
     used |= {(use.kind.value, use.name) for spec in specs for use in spec.task.files}
@@ -219,17 +233,7 @@ class _TopLevelParser:
             elif driver != "overlay":
                 fields["driver"].refuse(f"network driver {driver} is not supported: remove this key")
             ipam = fields["ipam"].fields("networks.NAME.ipam")["config"].items()
-            subnets = []
-            for item in ipam:
-                subnet = item.fields("networks.NAME.ipam.config[]")["subnet"]
-                text = subnet.text()
-                subnets.append(text)
-                problem = (
-                    networks_ipv6.find_subnet_problem(text)
-                    if networks_ipv6.is_ipv6(text)
-                    else find_subnet_problem(text)
-                )
-                self._record_problems(subnet, problem if text else None)
+            subnets = [_parse_subnet(item.fields("networks.NAME.ipam.config[]")["subnet"]) for item in ipam]
             has_ipv6 = fields["enable_ipv6"].read_bool()
             subnet_text, subnet_ipv6 = _split_subnets_by_ip_family(subnets, fields["ipam"])
             if subnet_ipv6 and not has_ipv6:
@@ -336,6 +340,29 @@ class _TopLevelParser:
             element.refuse(problem)
 
 
+def _parse_subnet(element: ComposeValue) -> str:
+    """Return a network's subnet, or an empty string if the cluster is to choose one."""
+    text = element.text()
+    if networks_ipv6.is_ipv6(text):
+        problem = networks_ipv6.find_subnet_problem(text)
+    else:
+        with suppress(ValueError):  # An invalid subnet is reported below.
+            interface = IPv4Interface(text)
+            if "/" in text and interface.network.prefixlen > SUBNET_PREFIX_LENGTH_MAX:
+                element.warn(
+                    f"ignored: a subnet smaller than /{SUBNET_PREFIX_LENGTH_MAX} cannot be divided among nodes, so the "
+                    "cluster chooses another one"
+                )
+                return ""
+            if interface.ip != interface.network.network_address:
+                element.warn(f"{text} has host bits set: using {interface.network}")
+                text = str(interface.network)
+        problem = find_subnet_problem(text)
+    if text and problem:
+        element.refuse(problem)
+    return text
+
+
 def _split_subnets_by_ip_family(subnets: Sequence[str], ipam: ComposeValue) -> tuple[str, str]:
     """Return the IPv4 subnet and the IPv6 subnet. Two subnets of the same family are an error."""
     try:
@@ -355,6 +382,6 @@ def _parse_network_options(options: ComposeValue) -> tuple[int, bool]:
             is_encrypted = option.text("true").lower() != "false"
         elif name == "com.docker.network.bridge.name":
             option.warn("ignored: the cluster names its bridges swarm-1, swarm-2 and so on")
-        else:
+        elif _DEFAULT_BRIDGE_OPTIONS.get(name) != option.text().lower():
             option.refuse(f"there is no such option; networks support {MTU_OPTION} and encrypted")
     return mtu, is_encrypted

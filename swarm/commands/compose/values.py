@@ -219,6 +219,9 @@ class ComposeValue:
             return self.entries()
         pairs: dict[str, ComposeValue] = {}
         for item in self.items():
+            if item.value == "":
+                item.warn("ignored: the entry is empty")
+                continue
             name, equals, value = item.text().partition(separator)
             if not name:
                 item.refuse(f"expected NAME{separator}VALUE")

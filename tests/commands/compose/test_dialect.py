@@ -59,6 +59,7 @@ def test_repeated_parsing_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         ("services:\n  web:\n    image\xa0: x\n", 3, "no-break space"),
         ("```yaml\nservices: {}\n```\n", 1, "Markdown code fence"),
         ("services: {web: {image: x}}\n```\n", 2, "Markdown code fence"),
+        ("networks: {a: {driver_opts: [com.docker.network.bridge.enable_icc=false]}}", 1, "no such option"),
         ("services: *app.env\n", 1, "&app.env is not defined"),
         ("services: {web: {image: x, pre_start: [{command: a}]}}", 1, "service_completed_successfully"),
     ],
@@ -88,6 +89,8 @@ def test_error_names_its_cause(text: str, line: int, words: str) -> None:
         ("volumes: ['/a:/b/', '/c:/b']", "volumes: ['/c:/b']"),
         ("volumes: [{type: tmpfs, target: /t, tmpfs: {mode: 0x1ff}}]", "tmpfs: ['/t:mode=777']"),
         ("network_mode: host, networks: []", "network_mode: host"),
+        ("deploy: {resources: {reservations: {cpus: '0.0005'}}}", "deploy: {resources: {reservations: {cpus: 0.001}}}"),
+        ("environment: ['', A=1]", "environment: [A=1]"),
         ("dns: '', pull_refresh_after: 1h", "dns: []"),
         ("command: 'a x$$(b \"c\") `d e`'", "command: [a, 'x$$(b \"c\")', '`d e`']"),
     ],
@@ -107,6 +110,25 @@ def test_unlimited_swap_exceeds_any_machine() -> None:
 
 def test_legacy_external_section_may_leave_the_name_to_its_parent() -> None:
     assert container("volumes: ['data:/d']", "volumes: {data: {external: {}, name: old}}").mounts[0].source == "old"
+
+
+@pytest.mark.parametrize(
+    ("name", "is_external"), [("proxy", True), ("shop_default", False), ("shop_back", False), ("back", False)]
+)
+def test_network_mode_may_name_any_network(name: str, is_external: bool) -> None:
+    stack = stack_of(f"services: {{web: {{image: x, network_mode: {name}}}}}\nnetworks: {{back: }}")
+    (attachment,) = stack.services[0].task.networks
+    assert attachment.name.endswith(name)
+    assert [network.name for network in (stack.needs if is_external else stack.networks)] == [attachment.name]
+    assert len(stack.needs) == len(stack.warnings) == is_external
+
+
+@pytest.mark.parametrize(("subnet", "used"), [("10.8.0.1/16", "10.8.0.0/16"), ("172.28.5.0/29", "")])
+def test_subnet_for_one_host_is_adapted_with_a_warning(subnet: str, used: str) -> None:
+    options = "driver_opts: {com.docker.network.bridge.enable_icc: 'true'}"
+    network = f"{{{options}, ipam: {{config: [{{subnet: {subnet}}}]}}}}"
+    stack = stack_of(f"services: {{web: {{image: x}}}}\nnetworks: {{default: {network}}}")
+    assert stack.networks[0].subnet == used and len(stack.warnings) == 1
 
 
 def test_links_set_the_start_order_and_leave_tasks_unchanged() -> None:

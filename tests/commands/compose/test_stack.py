@@ -230,7 +230,7 @@ def test_invalid_volumes_are_rejected(text: str, words: str) -> None:
 
 @pytest.mark.parametrize(
     ("subnet", "words"),
-    [("10.8.0.1/16", "host bits set"), ("127.8.0.0/16", "containers cannot use"), ("172.28.5.0/29", "is too small")],
+    [("10.8.0/16", "invalid subnet"), ("127.8.0.0/16", "containers cannot use"), ("172.28.5.0", "is too small")],
 )
 def test_invalid_subnet_is_reported_as_a_compose_error(subnet: str, words: str) -> None:
     rest = f"networks: {{a: {{ipam: {{config: [{{subnet: {subnet}}}]}}}}}}"
