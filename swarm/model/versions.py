@@ -151,6 +151,10 @@ these objects, and older nodes run no backup jobs.
 """
 CRON_INTERVALS_VERSION = 12
 """The version that added `@every` schedules and the seconds field. An older leader could not parse them."""
+CSI_DIRECTORIES_VERSION = 12
+"""The version that added owners and subpaths for CSI volumes. An older manager would drop the owner, and an older node
+would ignore it and mount the whole volume.
+"""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -163,6 +167,10 @@ def compute_task_version(task: TaskSpec) -> int:
     """Return the lowest protocol version that supports everything in a task spec."""
     # The features are tested from newest to oldest, so the first match is the highest version.
     runtime = task.runtime
+    if type(runtime) is ContainerSpec and any(
+        mount.type is MountType.CLUSTER and mount.subpath for mount in runtime.mounts
+    ):
+        return CSI_DIRECTORIES_VERSION
     if type(runtime) is ContainerSpec and runtime.isolation != _DEFAULT_ISOLATION:
         return ISOLATION_VERSION
     if type(runtime) is ContainerSpec and any(map(_uses_newer_volume_feature, runtime.mounts)):

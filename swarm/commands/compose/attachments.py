@@ -137,7 +137,8 @@ def _parse_long_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     volume = fields["volume"].fields("services.NAME.volumes[].volume")
     tmpfs = fields["tmpfs"].fields("services.NAME.volumes[].tmpfs")
     for other in (MountType.BIND, MountType.VOLUME, MountType.TMPFS):
-        if other is not kind and set(fields[other.value].entries()) - {"selinux"}:
+        allowed = {"subpath"} if (other, kind) == (MountType.VOLUME, MountType.CLUSTER) else {"selinux"}
+        if other is not kind and set(fields[other.value].entries()) - allowed:
             fields[other.value].refuse(f"cannot be used with type: {kind}")
     target, source = fields["target"].text(), fields["source"].text()
     mount: Mount | None = Mount(target, type=kind)
