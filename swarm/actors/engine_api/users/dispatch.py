@@ -140,6 +140,8 @@ class UserApiDispatcher:
                 return await self.front.dispatch(rebuild_request(request, entry.pattern))
             case RouteBackend.CONTAINERS:
                 return await self._list_containers(request)
+            case RouteBackend.HIDDEN:
+                return HttpRejection(404, "not found: only admins can see volumes and plugins through the Docker API")
             case RouteBackend.CLUSTER:
                 return await self.front.dispatch_to_cluster(request)  # its handlers read a filtered view
 

@@ -35,6 +35,8 @@ class RouteBackend(Enum):
     """The engine that runs the named task container."""
     PROGRAM = auto()
     """The engine on which this user created the exec instance."""
+    HIDDEN = auto()
+    """No backend. The response is 404, whether or not the object exists."""
 
 
 @frozen
@@ -102,6 +104,9 @@ ROUTE_RULES = (
     RouteRule("GET", "/images/{name...}/json", images.ListImages, RouteBackend.ENGINE),
     RouteRule("GET", "/distribution/{name...}/json", control.CreateService, RouteBackend.ENGINE),
     RouteRule("POST", "/auth", control.CreateService, RouteBackend.ENGINE),
+    # --- `docker inspect` tries these before services, tasks, secrets and configs, and would stop at a 403
+    RouteRule("GET", "/volumes/{id}", WhoAmI, RouteBackend.HIDDEN),
+    RouteRule("GET", "/plugins/{name...}/json", WhoAmI, RouteBackend.HIDDEN),
 )
 LOCAL_ONLY_PATHS = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
 """The paths that act on one specific host, and so may not be requested remotely."""

@@ -91,7 +91,7 @@ def test_no_docker_response_contains_a_canary(access: UserRole, monkeypatch: pyt
             async with user.docker("m2") as docker:
                 got = await docker.ask(method, target, body)
             if method == "GET" and get_required_role(method, path) is UserRole.VIEWER and "/secrets/" not in path:
-                assert got.status == 200, (path, got)
+                assert got.status == (404 if path.startswith(("/volumes/", "/plugins/")) else 200), (path, got)
             if any(canary in got.body for canary in canaries):
                 leaks.add(f"{method} {path}")
 

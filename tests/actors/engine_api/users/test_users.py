@@ -167,3 +167,19 @@ def test_docker_client_gets_a_displayable_permission_error() -> None:
             )
 
     assert run_world("refusal", story).violations == []
+
+
+def test_docker_inspect_gets_past_volumes_and_plugins_to_a_service() -> None:
+    """`docker inspect NAME` tries each type of object in turn, and gives up at any error other than 404."""
+
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=0)
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
+        async with anna.docker() as docker:
+            await docker.post("/services/create", service("shop_web"))
+            for path in ("/volumes/shop_web", "/plugins/shop_web/json"):
+                status, text = await docker.refusal("GET", path)
+                assert status == 404 and "only admins" in text
+            assert (await docker.get("/services/shop_web"))["Spec"]["Name"] == "shop_web"
+
+    assert run_world("inspect", story).violations == []
