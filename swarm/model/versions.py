@@ -35,6 +35,8 @@ from swarm.model.specs import (
 )
 from swarm.model.stacks import Release, Stack, StackDeclaration, StackPart
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
+from swarm.model.templates.files import has_basic_syntax
+from swarm.model.templates.specs import has_only_basic_templates, make_admission_budget
 from swarm.model.volumes.archives import VolumeArchiveSpec
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.markers import PromotionSource
@@ -155,6 +157,10 @@ CSI_DIRECTORIES_VERSION = 12
 """The version that added owners and subpaths for CSI volumes. An older manager would drop the owner, and an older node
 would ignore it and mount the whole volume.
 """
+GO_TEMPLATES_VERSION = 12
+"""The version that added Go's full template language. Older nodes reject or misread anything but basic templates, and an
+older leader would assign them such tasks. See `FileTable.compute_template_version`.
+"""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -249,6 +255,29 @@ def compute_network_version(network: Network) -> int:
 
 def compute_message_version(message: object) -> int:
     """Return the lowest protocol version that understands everything in a request."""
+    version = _compute_field_version(message)
+    return max(version, GO_TEMPLATES_VERSION) if _has_new_templates(message) else version
+
+
+def _has_new_templates(message: object) -> bool:
+    """Return True if a request has a spec, secret or config with a template that is not basic."""
+    declaration = getattr(message, "declaration", None)
+    if isinstance(declaration, StackDeclaration):
+        specs, files = declaration.services, [file.data for file in declaration.files if file.template]
+    else:
+        spec, data = getattr(message, "spec", None), getattr(message, "data", None)
+        specs = (spec,) if isinstance(spec, ServiceSpec) else ()
+        files = [data] if isinstance(data, bytes) and getattr(message, "template", None) else []
+    if not specs and not files:
+        return False
+    # A manager computes this when it forwards a request that nobody has validated yet, so all parts share one budget.
+    budget = make_admission_budget()
+    return any(not has_only_basic_templates(it, budget) for it in specs) or any(
+        not has_basic_syntax(it, budget) for it in files
+    )
+
+
+def _compute_field_version(message: object) -> int:
     spec, settings = getattr(message, "spec", None), getattr(message, "settings", None)
     if isinstance(spec, ServiceSpec):
         return _compute_manager_version(spec)

@@ -144,7 +144,9 @@ def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool)
             moved_ids.add(task.id)
             budget -= 1
             source = task.node_id
-            placement.apply_move(task, target, build_placement_demand(service.spec, view.networks, view.images))
+            placement.apply_move(
+                task, target, build_placement_demand(service.spec, view.networks, view.images, view.files)
+            )
             name = f"{service.spec.name}.{task.slot}"
             yield TaskMove(
                 task.id, service.id, name, format_node_name(view, source), format_node_name(view, target), reason
@@ -169,7 +171,7 @@ def _find_next_move(
 ) -> tuple[Task, NodeId, str] | None:
     """Return the move that reduces the largest imbalance as (task, target node, reason), or None if no move helps."""
     view, spec = placement.view, service.spec
-    demand = build_placement_demand(spec, view.networks, view.images)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files)
     counts = placement.count_tasks_by_node(service.id)
     paths = {id: get_preference_path(spec.task.placement.preferences, node) for id, node in placement.nodes.items()}
     branches: Counter[PreferencePath] = Counter()

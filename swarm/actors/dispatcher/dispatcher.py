@@ -21,6 +21,7 @@ from swarm.actors.dispatcher.departures import TaskDeregistrationTracker
 from swarm.actors.dispatcher.permissions import (
     check_description,
     check_local_image,
+    check_template_support,
     get_permitted_file,
     is_new_status,
     limit_status,
@@ -252,9 +253,17 @@ class Dispatcher(Actor):
         session = self._sessions.require_session(turn.caller, request.session_id)
         file = get_permitted_file(self._view, session.node_id, request)
         if not file.driver:
-            return FileContent(file.data, file.template)
+            content = FileContent(file.data, file.template)
+            check_template_support(self._view, request, content)
+            return content
         request_body = build_secret_request(self._view, file, request.task_id)
-        self.answer_in_job(turn, fetch_secret_content, self._dial_plugin, file, request_body)
+
+        async def fetch_checked_content() -> FileContent:
+            content = await fetch_secret_content(self._dial_plugin, file, request_body)
+            check_template_support(self._view, request, content)
+            return content
+
+        self.answer_in_job(turn, fetch_checked_content)
         return None
 
     @handles(AuthorizeLocalImage)

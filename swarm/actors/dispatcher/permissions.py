@@ -17,11 +17,12 @@ from swarm.model.objects import ClusterFile, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import FILE_TEMPLATES_VERSION
+from swarm.model.templates.files import are_basic_file_templates
+from swarm.model.versions import FILE_TEMPLATES_VERSION, GO_TEMPLATES_VERSION
 from swarm.plan.images.access import find_local_image_refusal, list_offered_image_names
 from swarm.plan.images.needs import extract_digest
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.dispatcher import AuthorizeLocalImage, GetFile
+from swarm.wire.messages.dispatcher import AuthorizeLocalImage, FileContent, GetFile
 from swarm.wire.mux.frames import truncate_text
 
 STATUS_TEXT_LENGTH_MAX = 4096
@@ -126,3 +127,22 @@ def get_permitted_file(view: StoreView, node_id: NodeId, request: GetFile) -> Cl
             ErrorCode.PRECONDITION, f"{file_label} is a template, which this node's version of swarm cannot expand"
         )
     return file
+
+
+def check_template_support(view: StoreView, request: GetFile, content: FileContent) -> None:
+    """Raise PRECONDITION if the content is a template that the task's node would reject or misread.
+
+    The scheduler avoids such nodes, but it cannot see a secret driver's content, and an older leader may have assigned
+    the task.
+    """
+    task = view.task(request.task_id)
+    node = view.node(task.node_id) if task is not None and task.node_id else None
+    if not content.template or task is None or node is None or node.description.version >= GO_TEMPLATES_VERSION:
+        return
+    spec = view.spec_of(task)
+    if spec is not None and not are_basic_file_templates(spec, [content.data]):
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            f"{request.kind.value} {request.name} is a template that this node's version of swarm cannot expand; "
+            "upgrade the node",
+        )

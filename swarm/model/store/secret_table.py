@@ -11,17 +11,25 @@ from collections.abc import Collection, Iterator
 
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import FileNumber
-from swarm.model.objects import ClusterFile, Revision, make_name_key
-from swarm.model.specs import FileReference
+from swarm.model.objects import ClusterFile, Node, Revision, make_name_key
+from swarm.model.rules.limits import list_template_strings
+from swarm.model.specs import FIRST_PROTOCOL_VERSION, FileReference, ServiceSpec
 from swarm.model.stacks import StackPart
 from swarm.model.states import FileKind
 from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
+from swarm.model.templates.files import are_basic_file_templates
+from swarm.model.templates.specs import has_only_basic_templates
+from swarm.model.text.templates import ExpansionBudget
+from swarm.model.versions import GO_TEMPLATES_VERSION
+
+CACHED_TEMPLATE_VERSIONS_MAX = 1024
+"""The maximum number of specs whose template version is cached. The cache keeps these specs in memory."""
 
 
 class FileTable:
     """The table of all versions of all secrets and configs."""
 
-    __slots__ = ("_consumers", "_retained", "_versions")
+    __slots__ = ("_consumers", "_older_node_count", "_retained", "_template_versions", "_versions")
 
     def __init__(self) -> None:
         self._versions: dict[str, tuple[ClusterFile, ...]] = {}
@@ -34,6 +42,12 @@ class FileTable:
         """
         self._retained: dict[str, Counter[FileNumber]] = {}
         """The number of stack parts that refer to each version, indexed by `make_name_key`."""
+        self._template_versions: dict[int, tuple[ServiceSpec, int]] = {}
+        """The results of `get_template_version`, keyed by the identity of the spec. Each entry holds its spec, so that no
+        other object can take the same identity.
+        """
+        self._older_node_count = 0
+        """The number of nodes that know only basic templates."""
 
     # --- reading ---------------------------------------------------------------------------------------------------
     def get_latest(self, kind: FileKind, name: str) -> ClusterFile | None:
@@ -62,6 +76,33 @@ class FileTable:
             (file for file in self.get_versions(reference.kind, reference.name) if file.number == reference.number),
             None,
         )
+
+    def compute_template_version(self, spec: ServiceSpec) -> int:
+        """Return the lowest protocol version that expands the templates of the spec, and of its secrets and configs."""
+        is_basic = has_only_basic_templates(spec, ExpansionBudget()) and are_basic_file_templates(
+            spec, self._list_templates(spec)
+        )
+        return FIRST_PROTOCOL_VERSION if is_basic else GO_TEMPLATES_VERSION
+
+    def get_template_version(self, spec: ServiceSpec) -> int:
+        """Return the protocol version that a node needs for the spec's templates, as far as it excludes any node.
+
+        The scheduler asks in every plan, so the result is cached, and nothing is parsed once all nodes are upgraded.
+        """
+        if not self._older_node_count:
+            return FIRST_PROTOCOL_VERSION
+        if id(spec) not in self._template_versions:
+            if not list_template_strings(spec) and not (spec.task.files and self._list_templates(spec)):
+                return FIRST_PROTOCOL_VERSION
+            if len(self._template_versions) >= CACHED_TEMPLATE_VERSIONS_MAX:
+                self._template_versions.clear()
+            self._template_versions[id(spec)] = spec, self.compute_template_version(spec)
+        return self._template_versions[id(spec)][1]
+
+    def _list_templates(self, spec: ServiceSpec) -> list[bytes]:
+        # A spec that is not stored yet may have no version numbers. It will get the latest versions.
+        files = (self.resolve_reference(use) or self.get_latest(use.kind, use.name) for use in spec.task.files)
+        return [file.data for file in files if file is not None and file.template]
 
     def find_name_consumers(self, kind: FileKind, name: str) -> Collection[Revision]:
         """Return the stored revisions that use any version of this secret or config.
@@ -100,6 +141,8 @@ class FileTable:
         """Insert or remove a version."""
         file = after if after is not None else before
         assert file is not None, "a change must have an old or a new object"
+        if file.template:
+            self._template_versions.clear()
         key = make_name_key(file.kind, file.name)
         versions = [version for version in self._versions.get(key, ()) if version.number != file.number]
         if after is not None:
@@ -108,6 +151,13 @@ class FileTable:
             self._versions[key] = tuple(sorted(versions, key=lambda version: version.number))
         else:
             del self._versions[key]
+
+    def put_node(self, before: Node | None, after: Node | None) -> None:
+        """Apply the creation, update or removal of a node."""
+        for node, change in ((before, -1), (after, 1)):
+            # A node that has just joined has not reported its version yet, and gets no tasks until it does.
+            if node is not None and node.description.hostname and node.description.version < GO_TEMPLATES_VERSION:
+                self._older_node_count += change
 
     def put_stack_part(self, before: StackPart | None, after: StackPart | None) -> None:
         for part, change in ((before, -1), (after, 1)):

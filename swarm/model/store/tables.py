@@ -286,6 +286,7 @@ class StoreTables:
         self._update_hostname_counts(before, after)
         self.audit.put_node(before, after)
         self.images.put_node(before, after)
+        self.files.put_node(before, after)
         if after is not None:
             self._nodes[after.id] = after
             if before is None:

@@ -5,7 +5,7 @@ In addition to the placeholders of a spec, a file can use `{{env "NAME"}}`, `{{s
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from attrs import field, frozen
 
@@ -79,21 +79,26 @@ def find_file_template_error(data: bytes) -> TemplateError | None:
     return None
 
 
-def has_basic_syntax(data: bytes) -> bool:
-    """Return True unless nodes that know only the basic language reject or misread the template for every service."""
+def has_basic_syntax(data: bytes, budget: ExpansionBudget) -> bool:
+    """Return False if the template has syntax that older nodes reject or misread, as far as the budget allows reading it."""
     try:
-        return not _parse_file(data, ExpansionBudget(), requires_basic=True).dialect.is_misread
+        return not _parse_file(data, budget, requires_basic=True).dialect.is_misread
+    except TemplateLimitError:
+        return True
     except TemplateError:
         return False
 
 
-def are_basic_file_templates(spec: ServiceSpec, templates: Iterable[bytes]) -> bool:
+def are_basic_file_templates(spec: ServiceSpec, templates: Collection[bytes]) -> bool:
     """Return True if nodes that know only the basic language expand these files for the service as the current version
     does. This depends on the service, because such nodes also evaluate the branches that are not taken.
     """
+    if not templates:
+        return True
     values, tables = build_sample_context(spec), build_lookup_tables(spec, dict.fromkeys(spec.task.files, b""))
+    # One budget for all files bounds the leader's work. Exceeding it only keeps the service off older nodes.
+    budget = ExpansionBudget()
     for data in templates:
-        budget = ExpansionBudget()
         try:
             template = _parse_file(data, budget, requires_basic=True)
             BasicEvaluator(template, values, tables, budget).render()

@@ -79,25 +79,26 @@ def validate_templates(spec: ServiceSpec, former: ServiceSpec | None = None) -> 
 
 def _find_template_error(spec: ServiceSpec) -> TemplateError | None:
     try:
-        _CheckingExpander(build_sample_context(spec), _make_admission_budget()).expand_spec(spec)
+        _CheckingExpander(build_sample_context(spec), make_admission_budget()).expand_spec(spec)
     except TemplateError as error:
         return error
     return None
 
 
-def _make_admission_budget() -> ExpansionBudget:
+def make_admission_budget() -> ExpansionBudget:
+    """Return the budget for the templates of one request on a manager."""
     return ExpansionBudget(ADMISSION_EXPANSION_STEPS_MAX, ADMISSION_EXPANDED_CHARACTERS_MAX)
 
 
-def has_only_basic_templates(spec: ServiceSpec) -> bool:
-    """Return True if nodes that know only the basic language expand the spec as the current version does."""
+def has_only_basic_templates(spec: ServiceSpec, budget: ExpansionBudget) -> bool:
+    """Return False if older nodes reject or misread a template of the spec, as far as the budget allows expanding it."""
     if not list_template_strings(spec):
         return True
-    expander = _BasicExpander(build_sample_context(spec), ExpansionBudget())
+    expander = _BasicExpander(build_sample_context(spec), budget)
     try:
         expander.expand_spec(spec)
     except TemplateLimitError:
-        pass  # every version rejects the spec, so its version does not matter
+        pass
     except TemplateError:
         return False
     return not expander.is_misread
@@ -109,12 +110,12 @@ def warn_about_unexpanded_templates(spec: ServiceSpec) -> Iterator[str]:
     """
     if not list_template_strings(spec):
         return
-    expander = _SpecExpander(build_sample_context(spec), _make_admission_budget())
+    expander = _SpecExpander(build_sample_context(spec), make_admission_budget())
     try:
         expander.expand_spec(spec)
     except TemplateError:
         return  # a stored spec may be invalid
-    probe = _SpecExpander(expander.values, _make_admission_budget())
+    probe = _SpecExpander(expander.values, make_admission_budget())
     for name, text in expander.skipped_variables.items():
         if probe.can_expand(text):
             yield (

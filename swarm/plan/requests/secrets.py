@@ -23,8 +23,15 @@ from swarm.model.rules.spec_changes import describe_file_changes
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
 from swarm.model.store.view import StoreView
-from swarm.model.templates.files import describe_file_error, find_file_template_error
+from swarm.model.templates.files import (
+    are_basic_file_templates,
+    describe_file_error,
+    find_file_template_error,
+    has_basic_syntax,
+)
 from swarm.model.text.quote import quote_input
+from swarm.model.text.templates import ExpansionBudget
+from swarm.model.versions import GO_TEMPLATES_VERSION
 from swarm.plan.ingress.logins import check_login_secret
 from swarm.plan.requests.in_use import (
     find_current_consumers,
@@ -33,6 +40,7 @@ from swarm.plan.requests.in_use import (
     refuse_if_blocked,
 )
 from swarm.plan.requests.parameters import CreateFileParameters, ListItemGuard, UpdateFileParameters
+from swarm.plan.requests.transactions import list_older_managers, require_manager_version
 from swarm.plan.requests.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.plan.services.revise import is_job, revise_service
 
@@ -201,7 +209,7 @@ def _validate_file(file: ClusterFile, old_file: ClusterFile | None = None) -> No
 
 
 def _validate_template(view: StoreView, file: ClusterFile) -> None:
-    """Raise INVALID if the file is a new template that has a mistake.
+    """Raise INVALID if the file is a new template that has a mistake, or PRECONDITION if it is too new for a manager.
 
     An earlier release may have stored an invalid template. Its labels can still change, and a stack can roll back to it.
     """
@@ -210,6 +218,11 @@ def _validate_template(view: StoreView, file: ClusterFile) -> None:
         return
     if error := find_file_template_error(file.data):
         raise SwarmError(ErrorCode.INVALID, describe_file_error(file.kind, file.name, error))
+    if list_older_managers(view, GO_TEMPLATES_VERSION):
+        specs = [service.spec for service in _find_consumers(view, file.kind, file.name)]
+        is_basic = has_basic_syntax(file.data, ExpansionBudget())
+        if not is_basic or not all(are_basic_file_templates(spec, [file.data]) for spec in specs):
+            require_manager_version(view, GO_TEMPLATES_VERSION)
 
 
 def _check_transaction_size(file: ClusterFile, transaction: Transaction, service_count: int) -> None:

@@ -29,6 +29,7 @@ from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.specs import warn_about_unexpanded_templates
 from swarm.model.text.quote import quote_input
+from swarm.model.versions import GO_TEMPLATES_VERSION
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
@@ -41,7 +42,7 @@ from swarm.plan.requests.networks import resolve_network_names, warn_about_unpub
 from swarm.plan.requests.published_ports import assign_published_ports
 from swarm.plan.requests.routes import warn_about_routes
 from swarm.plan.requests.secrets import pin_file_versions
-from swarm.plan.requests.transactions import make_out_of_date_error
+from swarm.plan.requests.transactions import list_older_managers, make_out_of_date_error, require_manager_version
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
@@ -79,6 +80,7 @@ def check_spec(
         errors.append(str(error))
     if errors:
         raise SwarmError(ErrorCode.INVALID, "; ".join(errors))
+    _check_template_version(view, spec)
     check_dependency_cycle(view, spec)
     check_image_platform(view, spec, old_spec)
     warnings = (
@@ -95,6 +97,19 @@ def check_spec(
         *_warn_about_unprotected_volumes(view, spec),
         *find_scale_up_warnings(view, spec),
     )
+
+
+def _check_template_version(view: StoreView, spec: ServiceSpec) -> None:
+    """Refuse to introduce templates that an older manager, once it leads, would assign to nodes that cannot expand them.
+
+    An earlier release may have stored such templates. Their service can still be changed and rolled back.
+    """
+    if not list_older_managers(view, GO_TEMPLATES_VERSION):
+        return
+    service = view.get_service_by_name(spec.name)
+    revisions = () if service is None else view.revisions_of(service.id)
+    if all(view.files.get_template_version(revision.spec) < GO_TEMPLATES_VERSION for revision in revisions):
+        require_manager_version(view, view.files.compute_template_version(spec))
 
 
 def check_automatic_failover(view: StoreView, id: ServiceId, spec: ServiceSpec) -> None:

@@ -30,7 +30,11 @@ def list_older_managers(view: StoreView, version: int) -> list[str]:
 
 def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
     """Raise PRECONDITION if any manager runs a version that cannot read this transaction or would drop part of it."""
-    needed = compute_transaction_version(transaction)
+    require_manager_version(view, compute_transaction_version(transaction))
+
+
+def require_manager_version(view: StoreView, needed: int) -> None:
+    """Raise PRECONDITION if any manager runs a protocol version below `needed`."""
     if needed == FIRST_PROTOCOL_VERSION:
         return
     older = list_older_managers(view, needed)

@@ -113,7 +113,7 @@ def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
     service = view.service(task.service_id)
     if service is None or task.origin is not TaskOrigin.UPDATE:
         return ""
-    demand = build_placement_demand(spec, view.networks, view.images)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files)
     for old in view.slots_of_service(task.service_id).get(task.slot, ()):
         if old.id == task.id or not old.is_live or task.node_id not in ("", old.node_id):
             continue
@@ -121,7 +121,10 @@ def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
         if node is None or old_spec is None:
             continue
         usage = view.get_node_usage(node.id)
-        capacity, before = NodeCapacity(0, node, usage), build_placement_demand(old_spec, view.networks, view.images)
+        capacity, before = (
+            NodeCapacity(0, node, usage),
+            build_placement_demand(old_spec, view.networks, view.images, view.files),
+        )
         capacity.release(before.need, before.ports, old.generic)
         if not list_failed_filters(demand, capacity, usage.active_by_service.get(service.id, 1) - 1):
             status = service.update_status
@@ -148,7 +151,7 @@ def explain_spec_placement(
     that does not exist yet. `affinity` is the task's node affinity, which comes from its volumes or from a shared
     network namespace.
     """
-    demand = build_placement_demand(spec, view.networks, view.images)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files)
     demand = evolve(demand, need=evolve(demand.need, stay=affinity))
     nodes: Iterable[Node] = view.nodes()
     if node_id:

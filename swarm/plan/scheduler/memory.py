@@ -367,12 +367,12 @@ class SchedulerMemory:
 
     def get_requirements(self, spec: ServiceSpec, view: StoreView) -> NodeRequirements:
         """Return the spec's node requirements. Specs with equal requirements share one cached object."""
-        shape = compute_requirements_key(spec, view.networks, view.images)
+        shape = compute_requirements_key(spec, view.networks, view.images, view.files)
         need = self.needs.get(shape)
         if need is None:
             if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
                 self.needs.clear()
-            need = self.needs[shape] = build_requirements(spec, view.networks, view.images)
+            need = self.needs[shape] = build_requirements(spec, view.networks, view.images, view.files)
         return need
 
     def get_versioned_requirements(self, spec: ServiceSpec, view: StoreView, version_min: int) -> NodeRequirements:
@@ -381,7 +381,7 @@ class SchedulerMemory:
         The result is cached, because pools are keyed by the identity of their requirements. With a new object in every
         plan, a pool that takes several plans to build would never be finished.
         """
-        key = compute_requirements_key(spec, view.networks, view.images), version_min
+        key = compute_requirements_key(spec, view.networks, view.images, view.files), version_min
         need = self.needs.get(key)
         if need is None:
             base = self.get_requirements(spec, view)

@@ -41,6 +41,7 @@ from swarm.model.specs import (
 from swarm.model.states import MountType
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
+from swarm.model.store.secret_table import FileTable
 from swarm.model.versions import compute_spec_version
 from swarm.plan.images.platforms import find_required_platforms
 from swarm.plan.volumes.placement import VolumeAffinity
@@ -109,7 +110,7 @@ class PlacementDemand:
 
 
 def compute_requirements_key(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
 ) -> RequirementsShape:
     """Return the cache key for a service's `NodeRequirements`. Specs with equal keys have the same requirements."""
     # This runs for every group, so the most common runtime, a plain process, skips the extra calls.
@@ -130,6 +131,7 @@ def compute_requirements_key(
         FIRST_PROTOCOL_VERSION
         if is_process and not (task.files or spec.ports or spec.routes or has_check)
         else _compute_min_version(spec, networks),
+        _get_template_version(spec, files),
         bool((spec.ports or spec.routes) and list_mesh_ports(spec)),
         None
         if is_process
@@ -139,7 +141,7 @@ def compute_requirements_key(
 
 
 def build_requirements(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
 ) -> NodeRequirements:
     """Build the node requirements that the service may share with other services."""
     task = spec.task
@@ -168,7 +170,7 @@ def build_requirements(
         log_driver=_get_log_driver(task),
         number_max=networks.compute_node_number_max(task),
         needs_tunnels=networks.requires_encryption(task),
-        version=_compute_min_version(spec, networks),
+        version=max(_compute_min_version(spec, networks), _get_template_version(spec, files)),
         reserves=bool(reserved.nano_cpus or reserved.memory_bytes or requests),
         is_published=bool(list_mesh_ports(spec)),
         powers=find_refusable_privileges(spec),
@@ -181,12 +183,16 @@ def _compute_min_version(spec: ServiceSpec, networks: NetworkTable) -> int:
     return max(version, networks.compute_required_version(spec.task)) if spec.task.networks else version
 
 
+def _get_template_version(spec: ServiceSpec, files: FileTable | None) -> int:
+    return FIRST_PROTOCOL_VERSION if files is None else files.get_template_version(spec)
+
+
 def build_placement_demand(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None
+    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
 ) -> PlacementDemand:
     """Build the service's full placement requirements, without using the cache of `NodeRequirements`."""
     return PlacementDemand(
-        build_requirements(spec, networks, images), list_host_ports(spec), spec.task.placement.max_replicas
+        build_requirements(spec, networks, images, files), list_host_ports(spec), spec.task.placement.max_replicas
     )
 
 

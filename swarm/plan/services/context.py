@@ -158,7 +158,7 @@ class ServiceContext:
     def need(self) -> NodeRequirements:
         """The requirements that the service's tasks place on a node."""
         if self._need is None:
-            self._need = build_requirements(self.spec, self.view.networks, self.view.images)
+            self._need = build_requirements(self.spec, self.view.networks, self.view.images, self.view.files)
         return self._need
 
     @property

@@ -18,6 +18,7 @@ from swarm.model.text.templates.syntax import Dialect
 CHARACTERS_PER_STEP = 16
 """The number of characters inside a placeholder's braces that are charged as one additional step."""
 
+_UNCLOSED_REASON = f"the placeholder is not closed by }}}}; {ESCAPE_HINT}"
 _WHITESPACE = " \t\r\n"
 _WHITESPACE_PATTERN = re.compile(r"[ \t\r\n]*")
 _LEFT_TRIM_MARKERS = tuple(f"-{space}" for space in _WHITESPACE)
@@ -116,9 +117,8 @@ def _find_placeholder_end(
     """Return the position after the placeholder's `}}`, and whether the placeholder is a comment."""
     text, start = opening.text, opening.start
     budget.charge_steps(1)
-    unclosed = Problem(f"the placeholder is not closed by }}}}; {ESCAPE_HINT}")
     if text.find("}}", body_start) < 0:
-        raise unclosed
+        raise Problem(_UNCLOSED_REASON)
     looks_like_comment = _LOOSE_COMMENT_START_PATTERN.match(text, body_start) is not None
     strict_end = _find_strict_comment_end(text, body_start) if looks_like_comment else None
     # Scan just far enough to exhaust the budget.
@@ -132,7 +132,7 @@ def _find_placeholder_end(
             dialect.note_full_syntax()
         return end, True
     if match is None:
-        raise unclosed
+        raise Problem(_UNCLOSED_REASON)
     if looks_like_comment:
         reason = "a comment must start and end at the braces, as in {{/* note */}}"
         body = text[body_start : end - 2]
