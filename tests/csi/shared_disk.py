@@ -2,7 +2,10 @@
 
 Each disk can be attached to only one node at a time.
 
-    python -m tests.csi.shared_disk SOCKET DIRECTORY NODE
+    python -m tests.csi.shared_disk SOCKET DIRECTORY NODE [Controller|Node]
+
+The last argument limits the plugin to one service, as in a split deployment. Like a cloud's driver, it accepts only the
+access mode SINGLE_NODE_WRITER, and a new disk has a `lost+found` directory.
 
 The file `DIRECTORY/fault` injects a fault into a call: `hang METHOD`, `lose METHOD` (executed, but with no response),
 `refuse METHOD`, or `lie METHOD` (not executed, but reported as successful). Mounting requires root.
@@ -28,6 +31,7 @@ from swarm.csi.protobuf import decode, encode
 from swarm.csi.unary import GRPC_STATUS_CODES
 
 BYTES = 1 << 20
+SINGLE_NODE_WRITER = 1
 
 
 class GrpcStatusError(Exception):
@@ -37,8 +41,8 @@ class GrpcStatusError(Exception):
 class SharedDisk:
     """The CSI plugin of one node. All persistent state is kept in the shared directory."""
 
-    def __init__(self, root: Path, node: str) -> None:
-        self.root, self.node = root, node
+    def __init__(self, root: Path, node: str, service: str = "") -> None:
+        self.root, self.node, self.service = root, node, service
         for name in ("disks", "attached"):
             (root / name).mkdir(parents=True, exist_ok=True)
 
@@ -51,10 +55,12 @@ class SharedDisk:
     def answer(self, method: str, asked: Mapping[str, Any]) -> dict[str, Any]:
         """Execute a CSI method and return its response. Raise `GrpcStatusError` if it fails."""
         name = method.rpartition("/")[2]
+        if self.service and not method.startswith(("Identity/", f"{self.service}/")):
+            raise GrpcStatusError("UNIMPLEMENTED", f"unknown service csi.v1.{method.partition('/')[0]}")
         if name in _FACTS:
             return _FACTS[name]
         if name == "NodeGetInfo":
-            return {"node_id": self.node, "max_volumes_per_node": 2}
+            return self.describe_node()
         id = asked.get("volume_id") or asked.get("name", "")
         if not id:
             raise GrpcStatusError("INVALID_ARGUMENT", "the volume has no name")
@@ -62,11 +68,18 @@ class SharedDisk:
             return self._on_node(name, id, asked)
         return self._at_storage(name, id, asked)
 
+    def describe_node(self) -> dict[str, Any]:
+        """Return the response to NodeGetInfo."""
+        return {"node_id": self.node, "max_volumes_per_node": 2}
+
     def _at_storage(self, name: str, id: str, asked: Mapping[str, Any]) -> dict[str, Any]:
         disk, holder = self.root / "disks" / id, self.root / "attached" / id
         node = holder.read_text() if holder.exists() else ""
+        capabilities = asked.get("volume_capabilities") or filter(None, [asked.get("volume_capability")])
+        if any(capability["access_mode"]["mode"] != SINGLE_NODE_WRITER for capability in capabilities):
+            raise GrpcStatusError("INVALID_ARGUMENT", "the access mode is not supported")
         if name == "CreateVolume":
-            disk.mkdir(exist_ok=True)
+            (disk / "lost+found").mkdir(parents=True, exist_ok=True)
             return {"volume": {"volume_id": id, "capacity_bytes": BYTES, "volume_context": {"made": "yes"}}}
         if name == "DeleteVolume":
             if node:
@@ -88,14 +101,14 @@ class SharedDisk:
         if name == "NodeStageVolume":
             if not holder.exists() or holder.read_text() != self.node:
                 raise GrpcStatusError("FAILED_PRECONDITION", f"{id} is not attached to {self.node}")
-            _mount(asked["publish_context"]["device"], asked["staging_target_path"])
+            bind_directory(asked["publish_context"]["device"], asked["staging_target_path"])
         elif name == "NodePublishVolume":
             os.makedirs(asked["target_path"], exist_ok=True)
-            _mount(asked["staging_target_path"], asked["target_path"])
+            bind_directory(asked["staging_target_path"], asked["target_path"])
         elif name == "NodeUnpublishVolume":
-            _unmount(asked["target_path"])
+            unbind_directory(asked["target_path"])
         elif name == "NodeUnstageVolume":
-            _unmount(asked["staging_target_path"])
+            unbind_directory(asked["staging_target_path"])
         return {}
 
 
@@ -115,12 +128,12 @@ def _is_mounted(path: str) -> bool:
     return subprocess.run(["mountpoint", "-q", path]).returncode == 0
 
 
-def _mount(source: str, target: str) -> None:
+def bind_directory(source: str, target: str) -> None:
     if not _is_mounted(target):
         subprocess.run(["mount", "--bind", source, target], check=True)
 
 
-def _unmount(target: str) -> None:
+def unbind_directory(target: str) -> None:
     if _is_mounted(target):
         subprocess.run(["umount", target], check=True)
 
@@ -200,5 +213,5 @@ class _ValuelessTaskStatus:
 
 
 if __name__ == "__main__":
-    socket_path, directory, node_id = sys.argv[1:]
-    trio.run(run, socket_path, SharedDisk(Path(directory), node_id))
+    socket_path, directory, node_id, *service = sys.argv[1:]
+    trio.run(run, socket_path, SharedDisk(Path(directory), node_id, *service))

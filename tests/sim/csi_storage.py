@@ -1,4 +1,7 @@
-"""Simulates a storage system with a CSI plugin on every machine, and checks that a disk is attached to one node at a time."""
+"""Simulates a storage system with a CSI plugin on every machine, and checks that a disk is attached to one node at a time.
+
+The plugin may also be split into controller and node plugins, or keep its disks on the machine that created them.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,21 @@ class StorageSystem:
         self.reset_at = 0.0
         """The time at which an administrator reset the attachments. Attach calls that were in flight then are aborted."""
         self.calls = 0
+        self.deleted: set[str] = set()
         self.is_calm = False
+        self.controllers: Collection[str] = ()
+        """The machines that run only the controller plugin. If there are any, the others run only the node plugin."""
+        self.is_node_local = False
+        self.homes: dict[str, str] = {}
+        """The machine that has each disk, if the plugin is node-local."""
+
+    def serves(self, machine: str, method: str) -> bool:
+        """Return whether the machine's plugin implements the method."""
+        absent = "Node/" if machine in self.controllers else "Controller/"
+        return not self.controllers or not method.startswith(absent)
+
+    def get_topology(self, machine: str) -> dict[str, Any]:
+        return {"segments": {"node": machine} if self.is_node_local else {}}
 
     def equip(self, machine: SimMachine) -> None:
         """Install the plugin on a new machine, which has no mounts even if its name was used before."""
@@ -63,12 +80,16 @@ class StorageSystem:
         """Apply the effect of a CSI call and return its response."""
         id, node = asked.get("volume_id") or asked.get("name", ""), asked.get("node_id", "")
         fail = self.world.checkers.fail
+        if self.is_node_local and {machine, node or machine} != {self.homes.setdefault(id, machine)}:
+            fail(f"{machine} gets {name} for {node or machine}, but {id} is on {self.homes[id]}")
         match name:
             case "CreateVolume":
                 self.attached.setdefault(id, set())
-                return {
-                    "volume": {"volume_id": id, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": []}
-                }
+                topologies = [self.get_topology(machine)] if self.is_node_local else []
+                volume = {"volume_id": id, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": topologies}
+                return {"volume": volume}
+            case "DeleteVolume":
+                self.deleted.add(id)
             case "ControllerPublishVolume":
                 if others := self.attached[id] - {node}:
                     fail(f"{id} is attached to {node} while {others} have it")
@@ -108,8 +129,11 @@ class SimCsiPlugins:
     ) -> dict[str, Any]:
         await self._life.check()
         name, entropy = method.rpartition("/")[2], self._storage.entropy
+        if not self._storage.serves(self._machine, method):
+            raise CsiCallError("UNIMPLEMENTED", "unknown service")
         if name == "NodeGetInfo":
-            return {"node_id": self._machine, "max_volumes_per_node": 0}
+            topology = self._storage.get_topology(self._machine)
+            return {"node_id": self._machine, "max_volumes_per_node": 0, "accessible_topology": topology}
         if name.endswith("Capabilities"):
             types = (1, 2) if name.startswith("Controller") else (1,)
             return {"capabilities": [{"one": {"type": one}} for one in types]}
@@ -141,6 +165,15 @@ class SimCsiPlugins:
 
     def list_mount_points(self) -> Collection[str]:
         return frozenset(self._storage.mounted[self._machine])
+
+    async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
+        mount_point = f"{paths.subpaths}/{subpath}"
+        self._storage.mounted[self._machine].add(mount_point)
+        return mount_point
+
+    async def unmount_subpaths(self, paths: CsiMountPaths) -> None:
+        mounted = self._storage.mounted[self._machine]
+        mounted -= {mount_point for mount_point in mounted if mount_point.startswith(paths.subpaths)}
 
 
 def _list_csi_mounts(workload: Workload) -> list[Mount]:

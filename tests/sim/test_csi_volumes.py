@@ -8,6 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.executors.base import Exit
 from swarm.model.ids import Instant
 from swarm.model.specs import CsiVolumeSpec
 from swarm.model.states import Availability, CsiClaimPhase
@@ -20,9 +21,27 @@ from tests.sim.plants.drivers import SingleVolumeStorage, make_database_spec, on
 from tests.sim.scenario_helpers import assert_no_violations, change_node
 
 
-@pytest.mark.parametrize("seed", ["1", "2"])
-def test_disk_is_never_attached_twice_and_its_task_eventually_runs(seed: str) -> None:
-    assert_no_violations(f"disk {seed}", partial(one_disk, for_s=120))
+@pytest.mark.parametrize(("deployment", "for_s"), [("combined", 120), ("split", 60), ("node-local", 40)])
+def test_disk_is_never_attached_twice_and_its_task_eventually_runs(deployment: str, for_s: float) -> None:
+    assert_no_violations(f"disk {deployment}", partial(one_disk, for_s=for_s, deployment=deployment))
+
+
+def test_failing_task_is_restarted_without_any_plugin_call() -> None:
+    async def story(world: World) -> None:
+        storage = SingleVolumeStorage(world)
+        storage.is_calm = True
+        await world.boot(1, 1)
+        await world.ask("m1", CreateCsiVolume(CsiVolumeSpec("data", DRIVER)))
+        await world.ask("m1", CreateService(make_database_spec("1", "data")))
+        await world.converge(60, stays_s=1)
+        calls, ((disk, (machine,)),) = storage.calls, storage.attached.items()
+        for _ in range(3):
+            (task,) = storage.tasks_using(machine, disk)
+            task.schedule_exit(trio.current_time(), Exit(1))
+            await trio.sleep(15)
+        assert storage.tasks_using(machine, disk) and storage.calls == calls
+
+    assert_no_violations("restart", story)
 
 
 @pytest.mark.parametrize("is_stale", [False, True], ids=["no record", "record from before the start"])

@@ -11,6 +11,7 @@ import trio
 
 import swarm.actors.agent.tasks.csi_calls as calls
 import swarm.plan.scheduler.by_volume as placing
+import swarm.plan.volumes.csi.controllers as controllers
 import swarm.plan.volumes.csi.requests as requests
 import swarm.plan.volumes.csi.steps as steps
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, RestartPolicy, ServiceSpec, TaskSpec
@@ -20,8 +21,9 @@ from swarm.testing.executor import TaskScript
 from swarm.testing.faults import FAULTS, draw_faults, heal
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.world import World
-from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.volumes import RemoveVolumes
 from tests.sim.csi_storage import DRIVER, StorageSystem
 from tests.sim.scenario_helpers import change_node, update_web_service
 
@@ -65,7 +67,12 @@ def each_try_makes_another_disk() -> list[Patch]:
     return [(calls, "build_controller_request", request)]
 
 
-PLANTS = (next_node_does_not_wait, detached_under_its_task, each_try_makes_another_disk)
+def any_controller_will_do() -> list[Patch]:
+    """A node-local plugin gets calls for the disks of other nodes."""
+    return [(controllers, "_is_node_local", lambda plugin: False)]
+
+
+PLANTS = (next_node_does_not_wait, detached_under_its_task, each_try_makes_another_disk, any_controller_will_do)
 
 
 class SingleVolumeStorage(StorageSystem):
@@ -92,9 +99,14 @@ def make_database_spec(image: str, source: str) -> ServiceSpec:
     )
 
 
-async def one_disk(world: World, for_s: float = 300) -> None:
-    """Update a database and drain it from node to node, while nodes are partitioned and rejoin and the leader changes."""
+async def one_disk(world: World, for_s: float = 300, deployment: str = "combined") -> None:
+    """Update a database and drain it from node to node, while nodes are partitioned and rejoin and the leader changes.
+
+    `deployment` is "combined", "split" or "node-local".
+    """
     storage = SingleVolumeStorage(world)
+    storage.controllers = ("m1", "m2") if deployment == "split" else ()
+    storage.is_node_local = deployment == "node-local"
     world.script = lambda workload: TaskScript(prepare_s=0.05, start_s=0.05, stop_s=2)
     await world.boot(3, 2)
     source = ("data", "group:disks")[world.entropy.integer(0, 1)]
@@ -120,3 +132,13 @@ async def one_disk(world: World, for_s: float = 300) -> None:
     await world.converge(3 * CSI_CALL_TIMEOUT_S + 300)
     (holders,) = storage.attached.values()
     assert len(holders) == 1, f"one node has the disk: {holders}"
+    await world.ask("m1", RemoveService("web"))
+    await trio.sleep(30)
+    await world.ask("m1", RemoveVolumes(("data",)))
+    await trio.sleep(10)
+    assert not holders and storage.deleted == storage.attached.keys(), "the disk is detached and deleted"
+
+
+async def one_node_local_disk(world: World) -> None:
+    """Run `one_disk` with a plugin that keeps each disk on the node that created it."""
+    await one_disk(world, deployment="node-local")

@@ -109,6 +109,7 @@ STORIES = {
     ),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in sidecars.PLANTS), sidecars.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
+    "any-controller-will-do": drivers.one_node_local_disk,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "done-is-run-again": placement.drain_during_job,
     "paused-counts-as-drained": placement.pause_busy_node,

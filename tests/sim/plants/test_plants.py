@@ -35,6 +35,7 @@ def test_every_plant_matches_the_signature_it_replaces(name: str) -> None:
 
 SEEDS = [str(number) for number in range(1, 11)]
 LONG = {
+    "any-controller-will-do",
     "any-slot-will-do",
     "comes-back-without-asking-all",
     "data-key-forgotten-early",
