@@ -65,6 +65,10 @@ class Workload:
     """
     volume_dirs: tuple[str, ...] = ()
     """The directories at which the agent has mounted the task's CSI volumes. They appear in the spec as bind mounts."""
+    initial_owners: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
+    """The members of `volume_dirs` that get an owner if they are still unused, each with that owner as `UID[:GID]`. An
+    empty owner stands for the container's user.
+    """
     one_off: OneOffSpec | None = field(default=None, kw_only=True)
     """Set for a one-off task. `expand_workload` applies these overrides to the spec. They are guaranteed to be the
     client's only for a controller that prepares or starts the task.

@@ -527,7 +527,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     specs.CsiVolumeSpec: _build_field_rules(
         "name driver size_bytes size_bytes_max scope sharing required preferred labels availability file_system "
-        "handle group",
+        "handle group file_owner",
         options=_filter_options,
         secrets=_filter_secret_names,
         mount_options=_filter_mount_options,

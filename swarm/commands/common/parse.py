@@ -184,7 +184,7 @@ _FIELDS_BY_MOUNT_TYPE = {
         {"volume-driver", "volume-home", "volume-nocopy", "volume-opt", "volume-label", "volume-subpath"}
     ),
     MountType.TMPFS: frozenset({"tmpfs-size", "tmpfs-mode"}),
-    MountType.CLUSTER: frozenset(),
+    MountType.CLUSTER: frozenset({"volume-subpath"}),
 }
 VOLUME_HOME_ANY = "any"
 SHARED_MEMORY_PATH = "/dev/shm"

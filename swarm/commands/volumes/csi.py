@@ -43,6 +43,7 @@ def create(context: Context, name: str, driver: str, csi_options: Mapping[str, A
             labels=parse_pairs(given.get("label", ()), "--label"),
             handle=given.get("handle", ""),
             group=given.get("group", ""),
+            file_owner=given.get("owner", ""),
         )
     view = context.ask(CreateCsiVolume(spec))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {view.homes[0]}"]))
@@ -65,6 +66,7 @@ def build_fields(volume: CsiVolume) -> Iterable[tuple[str, str]]:
     yield "Availability", spec.availability.name.lower()
     yield "Handle", volume.handle
     yield "Group", spec.group
+    yield "Owner", spec.file_owner
     for owner in volume.owners:
         yield "Belongs to", f"{owner.service}.{owner.slot or owner.node_id}"
     for topology in volume.topologies or spec.required:

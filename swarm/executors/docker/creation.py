@@ -42,6 +42,7 @@ from swarm.executors.docker.task_volumes import (
     fetch_image_volume_paths,
     find_inherited_volumes,
 )
+from swarm.executors.docker.volume_owners import initialize_volume_directories
 from swarm.executors.files import apply_file_permissions
 from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
@@ -116,6 +117,7 @@ class TaskContainer:
         if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
             await self._provision_container(listed)
         await self._attach_extra_networks()
+        await initialize_volume_directories(self._engine, self._workload)
 
     async def _provision_container(self, service_containers: Collection[Mapping[str, Any]]) -> None:
         """Set up the container's files, networks, volumes, and image, and create it. `service_containers` are the

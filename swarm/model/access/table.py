@@ -320,7 +320,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     CronSchedule: allow_fields("times time_zone overlap deadline_s is_paused"),
     Confinement: allow_fields("stack other_stacks granted capped"),
     CsiVolumeSpec: {
-        **allow_fields("driver size_bytes size_bytes_max scope sharing availability"),
+        **allow_fields("driver size_bytes size_bytes_max scope sharing availability file_owner"),
         **dict.fromkeys(("required", "preferred"), NESTED_FIELDS_RULE),
         "name": require_own_names("NAME", "volume"),
         "group": require_own_names("--group", "volume group"),

@@ -191,7 +191,7 @@ def _check_mount_source(mount: Mount) -> Iterator[str]:
         yield from filter(None, [find_volume_name_problem(parse_volume_group(mount.source) or mount.source)])
     elif mount.source and mount.driver in ("", "local") and "{{" not in mount.source:
         yield from filter(None, [find_volume_name_problem(mount.source)])
-    if mount.subpath and (mount.type is not MountType.VOLUME or not mount.source):
+    if mount.subpath and (mount.type not in (MountType.VOLUME, MountType.CLUSTER) or not mount.source):
         yield "only a named volume can have a subpath"
     elif mount.subpath.startswith("/") or ".." in mount.subpath.split("/") or "\0" in mount.subpath:
         yield f"subpath {quote_input(mount.subpath)} must be a relative path within the volume"

@@ -54,6 +54,10 @@ class CsiVolumeSpec:
     """The name of the volume's group. A service can mount a group instead of a specific volume, in which case each of
     its slots gets its own volume from the group.
     """
+    file_owner: str = ""
+    """The `UID` or `UID:GID` that gets a mounted directory while it is still unused. If this is empty, the user of the
+    first container that may write to the directory gets it.
+    """
 
 
 @frozen(weakref_slot=False)

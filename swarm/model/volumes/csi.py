@@ -5,10 +5,13 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, Version
-from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, ServiceSpec, Topology
+from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, Mount, ServiceSpec, Topology
 from swarm.model.states import CsiClaimPhase, CsiVolumePhase
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.mounts import parse_volume_group
+
+OWNER_ID_MAX = (1 << 31) - 1
+"""The highest user or group ID that the Docker Engine accepts."""
 
 
 @frozen(weakref_slot=False)
@@ -131,3 +134,10 @@ class CsiVolume:
     def find_claim(self, node: NodeId) -> CsiClaim | None:
         """Return the node's claim on the volume, or None."""
         return next((claim for claim in self.claims if claim.node_id == node), None)
+
+
+def may_initialize_mount(volume: CsiVolume, mount: Mount) -> bool:
+    """Return whether the mounted directory gets an owner if it is still unused. The root of an existing volume belongs to
+    whoever created it, so it is changed only if the user has named an owner.
+    """
+    return not mount.read_only and bool(volume.spec.file_owner or mount.subpath or not volume.is_adopted)

@@ -17,7 +17,7 @@ from swarm.model.specs import CsiVolumeSpec, Replicated, ServiceSpec
 from swarm.model.states import Availability, CsiVolumePhase, FileKind, VolumeScope, VolumeSharing
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.csi import OWNER_ID_MAX, CsiVolume
 from swarm.model.volumes.mounts import find_csi_mounts, parse_volume_group
 from swarm.plan.requests.in_use import find_potential_consumers
 from swarm.plan.requests.views import VolumeView
@@ -25,6 +25,7 @@ from swarm.plan.volumes.csi.group_assignment import is_needed_by_owner
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 
 _DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
+_OWNER_PATTERN = re.compile(r"[0-9]{1,10}(:[0-9]{1,10})?")
 _SECRET_WORDS = ("password", "secret", "token")
 MASKED_VALUE = "***"
 
@@ -80,6 +81,8 @@ def _find_spec_problems(view: StoreView, spec: CsiVolumeSpec) -> Iterator[str]:
         yield f"{quote_input(spec.driver)} is not a valid driver name: use the name of its socket, without .sock"
     if min(spec.size_bytes, spec.size_bytes_max) < 0 or 0 < spec.size_bytes_max < spec.size_bytes:
         yield "the size must not be negative or exceed the maximum size"
+    if spec.file_owner and not _is_valid_owner(spec.file_owner):
+        yield f"owner {quote_input(spec.file_owner)} is not valid: use a numeric UID or UID:GID, such as 472:472"
     for key in spec.options:
         if any(word in key.lower() for word in _SECRET_WORDS):
             yield f"option {key} would be visible to everyone: store its value in a secret and add `--secret {key}=NAME`"
@@ -91,6 +94,10 @@ def _find_spec_problems(view: StoreView, spec: CsiVolumeSpec) -> Iterator[str]:
             yield (
                 f"secret {name} can only be used by tasks, because its content comes from secret driver {file.driver}"
             )
+
+
+def _is_valid_owner(text: str) -> bool:
+    return _OWNER_PATTERN.fullmatch(text) is not None and max(map(int, text.split(":"))) <= OWNER_ID_MAX
 
 
 def update_csi_volume(view: StoreView, name: str, availability: Availability) -> Transaction:

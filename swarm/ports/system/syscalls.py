@@ -21,6 +21,10 @@ MFD_CLOEXEC = 1
 """The close-on-exec flag of `memfd_create`."""
 CLONE_NEWNET = 0x40000000
 """The `setns` type of a network namespace."""
+MS_BIND = 0x1000
+"""The `mount` flag for a bind mount."""
+MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8
+"""The `umount2` flags for a lazy unmount and for not following a symbolic link."""
 SETSID_PROGRAM = "/usr/bin/setsid"
 """The path of the `setsid` program from util-linux or busybox."""
 
@@ -53,6 +57,16 @@ def enter_netns(descriptor: int) -> None:
         os.setns(descriptor, CLONE_NEWNET)
         return
     check_libc_result(load_libc().setns(descriptor, CLONE_NEWNET))
+
+
+def bind_mount(source: str, target: str) -> None:
+    """Bind-mount `source` at `target`. Python has no function for this."""
+    check_libc_result(load_libc().mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(MS_BIND), None))
+
+
+def detach_mount(target: str) -> None:
+    """Unmount `target`, even if it is busy. Python has no function for this."""
+    check_libc_result(load_libc().umount2(os.fsencode(target), MNT_DETACH | UMOUNT_NOFOLLOW))
 
 
 def spawn_session(

@@ -18,8 +18,10 @@ from urllib.parse import quote, unquote
 from attrs import frozen
 
 from swarm.csi.errors import CsiCallError
+from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.storage.paths import MOUNTS, SOCKETS
+from swarm.ports.volumes.csi_directories import bind_subpath, remove_mount_point
 
 _SOCKET_SUFFIX = ".sock"
 _CONTROLLER_SOCKET_SUFFIX = ".controller.sock"
@@ -44,6 +46,11 @@ class CsiMountPaths:
     def data(self) -> str:
         """The target path, at which the volume is published for tasks."""
         return f"{self.directory}/data"
+
+    @property
+    def subpaths(self) -> str:
+        """The directory that holds a mount point for each of the volume's subpaths that a task has used."""
+        return f"{self.directory}/subpaths"
 
 
 class CsiPlugins(Protocol):
@@ -77,6 +84,14 @@ class CsiPlugins(Protocol):
 
     def list_mount_points(self) -> Collection[str]:
         """Return the mount points that are visible to this process."""
+        ...
+
+    async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
+        """Mount a subpath of a published volume where no task can replace it, and return the mount point. Raises `OSError`."""
+        ...
+
+    async def unmount_subpaths(self, paths: CsiMountPaths) -> None:
+        """Unmount all subpaths of a volume. Raises `CsiCallError`."""
         ...
 
 
@@ -137,7 +152,7 @@ class HostCsiPlugins:
 
     def remove_directories(self, paths: CsiMountPaths) -> None:
         try:
-            for path in (paths.stage, paths.data, paths.directory):
+            for path in (paths.stage, paths.data, paths.subpaths, paths.directory):
                 if not disk.remove_empty_directory(path):
                     raise CsiCallError("INTERNAL", f"{path} is not empty, so something may still be mounted there")
         except OSError as error:
@@ -146,6 +161,18 @@ class HostCsiPlugins:
     def list_mount_points(self) -> Collection[str]:
         lines = disk.read_bytes("/proc/self/mountinfo").splitlines()
         return frozenset([os.fsdecode(_unescape_mount_path(line.split(b" ")[4])) for line in lines])
+
+    async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
+        return await threads.run_sync(
+            bind_subpath, paths.data, subpath, paths.subpaths, may_create, abandon_on_cancel=True
+        )
+
+    async def unmount_subpaths(self, paths: CsiMountPaths) -> None:
+        try:
+            for name in disk.list_directory(paths.subpaths):
+                await threads.run_sync(remove_mount_point, f"{paths.subpaths}/{name}", abandon_on_cancel=True)
+        except OSError as error:
+            raise CsiCallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
 
 
 def _unescape_mount_path(path: bytes) -> bytes:

@@ -40,6 +40,9 @@ class Machine:
     def list_mount_points(self) -> Collection[str]:
         return [place.data for place in self.here]
 
+    async def unmount_subpaths(self, place: CsiMountPaths) -> None:
+        pass
+
     def remove_directories(self, place: CsiMountPaths) -> None:
         assert not self.here, "it is unmounted first"
 

@@ -41,6 +41,8 @@ def test_duplicate_name_is_refused() -> None:
     [
         (evolve(DATA, name="a/b"), "a/b"),
         (evolve(DATA, group="c/d"), "c/d"),
+        (evolve(DATA, file_owner="postgres"), "numeric UID"),
+        (evolve(DATA, file_owner="1:4294967295"), "numeric UID"),
         (evolve(DATA, driver="/run/disks.sock"), "/run/disks.sock"),
         (evolve(DATA, size_bytes=2, size_bytes_max=1), "size"),
         (evolve(DATA, options={"type": "ssd", "adminPassword": "x"}), "adminPassword"),

@@ -132,6 +132,7 @@ async def unmount(plugins: CsiPlugins, paths: CsiMountPaths) -> None:
     """Unpublish and unstage a CSI volume, even if it is only partly mounted. Raise `CsiCallError` on failure."""
     if paths not in plugins.list_mount_paths():
         return
+    await plugins.unmount_subpaths(paths)  # they would keep the disk mounted
     await _call_ignoring_not_found(plugins, paths, "Node/NodeUnpublishVolume", target_path=paths.data)
     if STAGES in await _query_capabilities(plugins, paths.driver, "Node/NodeGetCapabilities"):
         await _call_ignoring_not_found(plugins, paths, "Node/NodeUnstageVolume", staging_target_path=paths.stage)

@@ -22,11 +22,12 @@ from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.csi_calls import CsiControllerCalls, describe_csi_plugin, mask_secrets, mount, unmount
 from swarm.backoff import compute_backoff_delay_s
 from swarm.csi.errors import CsiCallError
-from swarm.executors.base import TemporaryError, Workload
+from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec, CsiPluginDescription, Mount
 from swarm.model.states import MountType
-from swarm.model.volumes.csi import VolumeOwner, make_volume_owner
+from swarm.model.text.quote import quote_input
+from swarm.model.volumes.csi import CsiVolume, VolumeOwner, make_volume_owner, may_initialize_mount
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.leases import LEASE_DURATION_S
 from swarm.ports.volumes.csi_plugins import CsiMountPaths, CsiPlugins
@@ -173,26 +174,32 @@ class CsiMounter:
     async def mount_volumes(self, workload: Workload) -> Workload:
         """Mount the task's CSI volumes, and return the workload with bind mounts of local directories in their place.
 
-        Raise `TemporaryError` with the reason if the task has to wait.
+        Raise `TemporaryError` with the reason if the task has to wait, and `ExecutorError` if a subpath is unusable.
         """
         runtime = workload.spec.task.runtime
         assert isinstance(runtime, ContainerSpec), "expected a container spec; only containers can mount CSI volumes"
         owner = make_volume_owner(workload.spec, workload.slot, workload.node_id)
-        paths = {
+        volumes = {
             source: await self._ensure_mounted((source, owner), workload) for source in find_csi_mounts(workload.spec)
         }
+        mounts, directories = list[Mount](), list[str]()
+        initial_owners: dict[str, str] = {}
+        for task_mount in runtime.mounts:
+            if task_mount.type is not MountType.CLUSTER:
+                mounts.append(task_mount)
+                continue
+            volume, paths = volumes[task_mount.source]
+            directory = await self._mount_subpath(volume, paths, task_mount) if task_mount.subpath else paths.data
+            mounts.append(Mount(task_mount.target, directory, MountType.BIND, task_mount.read_only))
+            directories.append(directory)
+            if may_initialize_mount(volume, task_mount):
+                initial_owners[directory] = volume.spec.file_owner
         self.given.add(workload.task_id)
-        mounts = [
-            Mount(mount.target, paths[mount.source], MountType.BIND, mount.read_only)
-            if mount.type is MountType.CLUSTER
-            else mount
-            for mount in runtime.mounts
-        ]
         runtime = evolve(runtime, mounts=tuple(mounts))
         spec = evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime))
-        return evolve(workload, spec=spec, volume_dirs=tuple(paths.values()))
+        return evolve(workload, spec=spec, volume_dirs=tuple(directories), initial_owners=tuple(initial_owners.items()))
 
-    async def _ensure_mounted(self, volume_use: VolumeUse, workload: Workload) -> str:
+    async def _ensure_mounted(self, volume_use: VolumeUse, workload: Workload) -> tuple[CsiVolume, CsiMountPaths]:
         task = await self._wait_until_attached(volume_use, workload.task_id)
         try:
             paths = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
@@ -204,7 +211,20 @@ class CsiMounter:
             raise TemporaryError(
                 f"cannot mount volume {task.volume.id}: {task.volume.spec.driver} returned {error.code}: {text}"
             ) from None
-        return paths.data
+        return task.volume, paths
+
+    async def _mount_subpath(self, volume: CsiVolume, paths: CsiMountPaths, task_mount: Mount) -> str:
+        async with self._locks[paths.directory]:
+            # The volume may have been unmounted while the task waited for another one, and the subpath must not be
+            # created on the node's own disk.
+            if paths.data not in self._drivers.list_mount_points():
+                raise TemporaryError(f"waiting for volume {volume.id} to be mounted again")
+            try:
+                return await self._drivers.mount_subpath(paths, task_mount.subpath, not task_mount.read_only)
+            except OSError as error:
+                raise ExecutorError(
+                    f"cannot mount subpath {quote_input(task_mount.subpath)} of volume {volume.id}: {error.strerror}"
+                ) from None
 
     async def _wait_until_attached(self, volume_use: VolumeUse, task_id: TaskId) -> api.CsiAssignment:
         with trio.move_on_after(ATTACH_WAIT_S):

@@ -11,6 +11,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, VolumeScope, VolumeSharing
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.versions import CSI_DIRECTORIES_VERSION
 from swarm.model.volumes.csi import CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 from swarm.plan.formatting import format_list
@@ -84,9 +85,22 @@ def find_preassigned_obstacle(view: StoreView, spec: ServiceSpec, task: Task) ->
         if find_plugin_description(node, volume.spec.driver) is None:
             text = f"{format_node_name(view, task.node_id)} does not run the node plugin of driver {volume.spec.driver}"
             return _exclude_all_nodes(text, "start the driver's node plugin there, or add a constraint to the service")
+        if node is not None and not _supports_owner(volume, node):
+            return _build_outdated_node_affinity(view, volume, [node])
         if is_outside_topology(volume, node):
             return _exclude_all_nodes(describe_topologies(volume), "add a constraint that excludes this node")
     return None
+
+
+def _supports_owner(volume: CsiVolume, node: Node) -> bool:
+    return not volume.spec.file_owner or node.description.version >= CSI_DIRECTORIES_VERSION
+
+
+def _build_outdated_node_affinity(view: StoreView, volume: CsiVolume, nodes: Collection[Node]) -> VolumeAffinity:
+    names = _format_nodes(view, nodes)
+    return _exclude_all_nodes(
+        f"volume {volume.id} has an owner, which the version of swarm on {names} cannot set", f"upgrade {names}"
+    )
 
 
 def describe_topologies(volume: CsiVolume) -> str:
@@ -183,11 +197,12 @@ def _compute_plugin_affinity(
     if not accessible_nodes:
         text = f"{describe_topologies(volume)}, which has no nodes"
         return _exclude_all_nodes(text, f"add a node with the driver {driver} in that topology")
-    available_nodes = _filter_by_volume_limit(view, volume, accessible_nodes, claimed_nodes)
+    current_nodes = [node for node in accessible_nodes if _supports_owner(volume, node)]
+    if not current_nodes:
+        return _build_outdated_node_affinity(view, volume, accessible_nodes)
+    available_nodes = _filter_by_volume_limit(view, volume, current_nodes, claimed_nodes)
     if not available_nodes:
-        text = (
-            f"volume {name}: the volume limit of {driver} has been reached on {_format_nodes(view, accessible_nodes)}"
-        )
+        text = f"volume {name}: the volume limit of {driver} has been reached on {_format_nodes(view, current_nodes)}"
         return _exclude_all_nodes(text, f"add a node with the driver {driver}")
     return VolumeAffinity(
         frozenset([node.id for node in available_nodes]),

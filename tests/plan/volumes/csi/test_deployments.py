@@ -6,8 +6,20 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Update
-from swarm.model.specs import Global, Placement, Replicated, ServiceSpec, Topology
-from swarm.model.states import Availability, CsiVolumePhase, NodeState, TaskState, VolumeScope, VolumeSharing
+from swarm.model.specs import (
+    CsiVolumeSpec,
+    Global,
+    Mount,
+    Placement,
+    Replicated,
+    ServiceSpec,
+    Topology,
+)
+from swarm.model.states import Availability, CsiVolumePhase, MountType, NodeState, TaskState, VolumeScope, VolumeSharing
+from swarm.model.versions import (
+    CSI_DIRECTORIES_VERSION,
+)
+from swarm.model.volumes.csi import CsiVolume, may_initialize_mount
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
 from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
@@ -245,3 +257,32 @@ def test_volume_of_a_task_that_is_never_replaced_is_detached() -> None:
         world.report(world.running("db")[0].id, TaskState.FAILED, error="crashed")
         world.pass_time(RESTART_HOLD_S + 1)
     assert world.where() == [] and world.volume().claims == ()
+
+
+# --- owners and subpaths -------------------------------------------------------------------------------------------
+@pytest.mark.parametrize("mode", [Replicated(1), Global()], ids=["replicated", "global"])
+def test_volume_with_an_owner_is_kept_from_older_nodes(mode: Replicated | Global) -> None:
+    world = World("w1")
+    (node,) = world.store.nodes()
+    world.commit(Update(evolve(node, description=evolve(node.description, version=CSI_DIRECTORIES_VERSION - 1))))
+    world.make(file_owner="472")
+    world.create(database(mode=mode))
+    world.run()
+    assert "has an owner, which the version of swarm on w1 cannot set" in world.error()
+
+
+@pytest.mark.parametrize(
+    ("handle", "owner", "subpath", "read_only", "expected"),
+    [
+        ("", "", "", False, True),
+        ("", "472", "a", True, False),
+        ("theirs", "", "", False, False),
+        ("theirs", "472", "", False, True),
+        ("theirs", "", "a", False, True),
+    ],
+)
+def test_root_of_an_existing_volume_keeps_its_owner(
+    handle: str, owner: str, subpath: str, read_only: bool, expected: bool
+) -> None:
+    volume = CsiVolume("1", CsiVolumeSpec("data", "disk", handle=handle, file_owner=owner), handle=handle or "vol-1")
+    assert may_initialize_mount(volume, Mount("/d", "data", MountType.CLUSTER, read_only, subpath=subpath)) is expected
