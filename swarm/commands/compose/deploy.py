@@ -25,6 +25,7 @@ from swarm.model.states import EndpointMode, FailureAction, RestartCondition, Up
 
 DEPLOY_SECTION = "services.NAME.deploy"
 RESOURCES_SECTION = f"{DEPLOY_SECTION}.resources"
+CPU_PERIOD_US_DEFAULT = 100_000
 UNLIMITED_SWAP_BYTES = 1 << 50
 """The swap limit that stands for `memswap_limit: -1`. No machine reaches it, and nodes of every version can apply it."""
 
@@ -54,7 +55,7 @@ def parse_resources(fields: ComposeSection, resources: ComposeSection) -> Resour
     memory = limits.get_with_alias("memory", fields["mem_limit"], _parse_memory).read_quantity(_parse_memory, 0)
     cpus = limits.get_with_alias("cpus", fields["cpus"], parse.parse_cpus).read_quantity(parse.parse_cpus, 0)
     return ResourceRequirements(
-        limits=Resources(nano_cpus=cpus, memory_bytes=memory),
+        limits=Resources(nano_cpus=_apply_cpu_quota(fields, cpus), memory_bytes=memory),
         reservations=Resources(
             nano_cpus=_parse_cpu_reservation(reserved["cpus"]),
             memory_bytes=reserved.get_with_alias("memory", fields["mem_reservation"], parse.parse_size).read_quantity(
@@ -101,6 +102,19 @@ def _parse_cpu_reservation(element: ComposeValue) -> int:
         element.warn(f"rounded up to {NANO_CPUS_MIN / 1e9:g} cores, the smallest reservation")
         return NANO_CPUS_MIN
     return nano_cpus
+
+
+def _apply_cpu_quota(fields: ComposeSection, nano_cpus: int) -> int:
+    """Return the CPU limit: `cpu_quota` divided by `cpu_period` if there is a quota, otherwise `nano_cpus`."""
+    quota_us, period_us = fields["cpu_quota"].number(), fields["cpu_period"].number() or CPU_PERIOD_US_DEFAULT
+    if period_us != CPU_PERIOD_US_DEFAULT:
+        fields["cpu_period"].warn("the period is always 100 ms; this value only scales cpu_quota")
+    if quota_us <= 0:
+        return nano_cpus
+    limit = quota_us * 10**9 // period_us
+    if nano_cpus not in (0, limit):
+        fields["cpu_quota"].refuse("cpus sets a different limit: remove one of the two")
+    return limit
 
 
 def _parse_memory(text: str) -> int:

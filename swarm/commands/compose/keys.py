@@ -99,6 +99,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             security_opt="`no-new-privileges`, `apparmor`, `seccomp` (a file is read on the machine where you run the "
             "command), `label`",
             env_file="the file is read on the machine where you run the command",
+            label_file="the file is read on the machine where you run the command",
             extra_hosts="`NAME:IP` or `NAME=IP`; a name may have several addresses",
             platform="the platform on which the service's tasks may run; a variant as in `linux/arm64/v8` is ignored",
             profiles="deployed only if `COMPOSE_PROFILES` names one of the profiles; a service that already runs is not changed",
@@ -137,11 +138,12 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             SupportLevel.DIFFERS,
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
+            **dict.fromkeys(("cpu_quota", "cpu_period"), "the quota divided by the period is used as `cpus`"),
             links="the service starts after the linked services, but does not restart with them; an alias is ignored; "
             "both cause a warning",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, tasks "
             "in the same slot run on the same node and share a network namespace; `container:NAME` is a service's "
-            "`container_name`, or a container on the node",
+            "`container_name`, or a container on the node; any other name is a network, external unless the file declares it",
         ),
         **_mark_keys(
             SupportLevel.IGNORED,
@@ -149,6 +151,9 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             expose="services on the same network reach all of each other's ports",
             domainname="put the fully qualified name in `hostname`",
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
+            cpu_shares="tasks compete for CPU time with equal weights; use `deploy.resources` to reserve or limit it",
+            mem_swappiness="as in Docker with cgroup v2; use `memswap_limit` to limit swap",
+            oom_kill_disable="as in Docker with cgroup v2; use `oom_score_adj` to protect a task",
             pull_policy="a node pulls images that it does not have",
             pull_refresh_after="each deploy looks up the tags of images",
             develop="this key applies only to local development",
@@ -158,18 +163,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "external_links", "connect both services to an external network", is_ignored_by_docker_swarm=True
         ),
         **_mark_rejected("volumes_from", "list the volumes in this service"),
-        **_mark_rejected("mem_swappiness", "use memswap_limit to limit swap"),
-        **_mark_rejected(
-            "cpu_count cpu_percent cpu_period cpu_quota cpu_shares cpuset", "use deploy.resources.limits.cpus"
-        ),
-        **_mark_rejected("label_file", "use labels"),
+        **_mark_rejected("cpu_count cpu_percent cpuset", "use deploy.resources.limits.cpus"),
         **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
         **_mark_rejected(
             "pre_start", "make each step a service, and wait for it with `condition: service_completed_successfully`"
         ),
         **_mark_rejected("post_start pre_stop", "run these commands in the image's entrypoint instead"),
         **_mark_rejected(
-            "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",
+            "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec storage_opt",
             _UNAVAILABLE_NOTE,
         ),
         **_mark_rejected("isolation", "Linux supports only `default`", accepted_value="default"),
@@ -280,7 +281,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "external labels ipam internal attachable",
             name=_CLUSTER_NAME_NOTE,
             driver_opts="`com.docker.network.driver.mtu`; `encrypted`: tasks on the network run only on nodes with WireGuard; "
-            "`com.docker.network.bridge.name` is ignored",
+            "`com.docker.network.bridge.name` is ignored; other bridge options are accepted with their default values",
             enable_ipv6="containers have [IPv6 addresses](networks.md#ipv6) too",
         ),
         **_mark_keys(
@@ -295,7 +296,10 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_rejected("options", "the cluster assigns addresses itself"),
     },
     "networks.NAME.ipam.config[]": {
-        **_mark_supported("subnet"),
+        **_mark_keys(
+            SupportLevel.DIFFERS,
+            subnet="an IPv4 subnet that is too small to divide among nodes is ignored with a warning",
+        ),
         **dict.fromkeys(
             ("gateway", "ip_range", "aux_addresses"),
             ComposeKey(SupportLevel.IGNORED, "each node gets its own range of the subnet, with its own gateway"),

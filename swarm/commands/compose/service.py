@@ -134,7 +134,11 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
         dns_options=fields["dns_opt"].read_texts(),
         pid=PidMode(fields["pid"].read_keyword("host", default="default")),
         hostname=fields["hostname"].text(),
-        labels={**fields["labels"].read_mapping(), STACK_LABEL: scope.stack},
+        labels={
+            **_read_label_files(fields["label_file"], scope),
+            **fields["labels"].read_mapping(),
+            STACK_LABEL: scope.stack,
+        },
         mounts=(
             *attachments.parse_mounts(fields["volumes"], scope),
             *attachments.parse_tmpfs_mounts(fields["tmpfs"]),
@@ -226,6 +230,14 @@ def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str
     for name in [name for name, value in merged.items() if value and not is_valid_utf8(value)]:
         fields["environment"].refuse(f"the value of {name} is {NOT_UTF8_MESSAGE}")
     return tuple([name if value is None else f"{name}={value}" for name, value in merged.items()])
+
+
+def _read_label_files(element: ComposeValue, scope: ComposeScope) -> dict[str, str]:
+    """Return the labels in a service's label files, which have the syntax of env files. Later files take precedence."""
+    labels: dict[str, str] = {}
+    for item in element.items():
+        labels |= _read_env_file(item, True, False, scope, {}, labels)
+    return labels
 
 
 def _read_env_file(

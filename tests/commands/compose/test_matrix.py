@@ -72,6 +72,7 @@ VALUES: dict[str, str] = {
         sysctls: {net.a: 1}, ulimits: {nofile: 5}, stop_signal: SIGINT, stop_grace_period: 1m, healthcheck: {disable: true},
         logging: {driver: none}, deploy: {replicas: 3}, volumes: [/d], tmpfs: /t,
         secrets: [theirs], configs: [own], networks: [n],
+        label_file: vars.env, cpu_quota: 5000, cpu_period: 5000,
         env_file: vars.env, extra_hosts: ['a:10.0.0.1'], platform: linux/arm64/v8, profiles: [debug], cpus: .5, mem_limit: 64m,
         memswap_limit: 64m,
         mem_reservation: 64m, pids_limit: 9, scale: 2, restart: no, shm_size: 64m, ports: ['80:80'], network_mode: host,

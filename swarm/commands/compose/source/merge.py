@@ -21,7 +21,7 @@ MAPPING_OR_LIST_KEYS = frozenset({"environment", "labels", "sysctls", "options",
 """The keys whose mappings may also be written as lists of `NAME=VALUE` items. An item without `=` has no value, even if
 an earlier file sets a value for that name.
 """
-_STRING_OR_LIST_KEYS = frozenset({"env_file", "tmpfs", "dns", "dns_search", "dns_opt"})
+_STRING_OR_LIST_KEYS = frozenset({"env_file", "label_file", "tmpfs", "dns", "dns_search", "dns_opt"})
 """The keys whose lists may be written as a single item."""
 _HOSTS_KEY = "extra_hosts"
 """The `extra_hosts` key. Its entries are merged as a list even when written as a mapping, because a hostname may have

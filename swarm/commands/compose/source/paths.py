@@ -63,6 +63,9 @@ def _resolve_service_paths(service: Value, resolve_path: PathResolver) -> Value:
         ),
     )
     service = _transform_value_at_key(
+        service, "label_file", lambda files: _map_items(files, _make_scalar_path_resolver(resolve_path))
+    )
+    service = _transform_value_at_key(
         service,
         "extends",
         lambda extends: _transform_value_at_key(extends, "file", _make_scalar_path_resolver(resolve_path)),
