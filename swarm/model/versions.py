@@ -284,12 +284,14 @@ def _compute_field_version(message: object) -> int:
     if isinstance(settings, ClusterSettings):
         return _compute_settings_version(settings)
     if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
-        # Only backups and routes need a check: every leader that supports stack releases understands the other fields.
+        # Every leader that supports stack releases understands the fields that are not checked here.
+        if any(volume.file_owner for volume in declaration.volumes):
+            return CSI_DIRECTORIES_VERSION
         if declaration.backups:
             return BACKUPS_VERSION
         return ROUTES_VERSION if any(service.routes for service in declaration.services) else FIRST_PROTOCOL_VERSION
     if isinstance(spec, CsiVolumeSpec):
-        return CSI_VOLUMES_VERSION
+        return _compute_csi_volume_version(spec)
     if hasattr(getattr(message, "wanted", None), "port"):  # an exec request that forwards a port
         return PORT_FORWARD_VERSION
     if isinstance(getattr(message, "wanted", None), OneOffSpec):
@@ -320,6 +322,10 @@ def _compute_settings_version(settings: ClusterSettings) -> int:
     if settings.tunnel_key_expiry_s != ClusterSettings().tunnel_key_expiry_s:
         return TUNNELS_VERSION
     return NETWORK_OPTIONS_VERSION if settings.data_path_port else FIRST_PROTOCOL_VERSION
+
+
+def _compute_csi_volume_version(spec: CsiVolumeSpec) -> int:
+    return CSI_DIRECTORIES_VERSION if spec.file_owner else CSI_VOLUMES_VERSION
 
 
 def _compute_volume_version(volume: Volume) -> int:
@@ -401,13 +407,15 @@ def compute_transaction_version(transaction: Transaction) -> int:
             if isinstance(change.object, BackupTarget | BackupRepository | Backup | BackupOperation):
                 version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, CsiVolume):
-                version = max(version, CSI_VOLUMES_VERSION)
+                version = max(version, _compute_csi_volume_version(change.object.spec))
             if isinstance(change.object, Stack | Release | StackPart):
                 version = max(version, RELEASES_VERSION)
             if isinstance(change.object, StackPart) and any(spec.routes for spec in change.object.content.services):
                 version = max(version, ROUTES_VERSION)
             if isinstance(change.object, StackPart) and change.object.content.backups:
                 version = max(version, BACKUPS_VERSION)
+            if isinstance(change.object, StackPart):
+                version = max([version, *map(_compute_csi_volume_version, change.object.content.volumes)])
             if isinstance(change.object, Revision):
                 version = max(version, _compute_manager_version(change.object.spec))
                 version = max(

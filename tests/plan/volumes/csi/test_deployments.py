@@ -5,19 +5,24 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Update
+from swarm.model.changes import Create, Update
 from swarm.model.specs import (
+    ContainerSpec,
     CsiVolumeSpec,
     Global,
     Mount,
     Placement,
     Replicated,
     ServiceSpec,
+    TaskSpec,
     Topology,
 )
 from swarm.model.states import Availability, CsiVolumePhase, MountType, NodeState, TaskState, VolumeScope, VolumeSharing
 from swarm.model.versions import (
     CSI_DIRECTORIES_VERSION,
+    compute_message_version,
+    compute_spec_version,
+    compute_transaction_version,
 )
 from swarm.model.volumes.csi import CsiVolume, may_initialize_mount
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
@@ -25,6 +30,7 @@ from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.csi.steps import RESTART_HOLD_S
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from tests.plan.volumes.csi.world import World, database
 from tests.plan.world import list_remaining_changes
 
@@ -269,6 +275,17 @@ def test_volume_with_an_owner_is_kept_from_older_nodes(mode: Replicated | Global
     world.create(database(mode=mode))
     world.run()
     assert "has an owner, which the version of swarm on w1 cannot set" in world.error()
+
+
+def test_owners_and_subpaths_need_upgraded_managers() -> None:
+    volume = CsiVolumeSpec("data", "disk", file_owner="472")
+    container = ContainerSpec("app", mounts=(Mount("/d", "data", MountType.CLUSTER, subpath="a"),))
+    versions = {
+        compute_message_version(CreateCsiVolume(volume)),
+        compute_transaction_version((Create(CsiVolume("1", volume)),)),
+        compute_spec_version(ServiceSpec("db", TaskSpec(container))),
+    }
+    assert versions == {CSI_DIRECTORIES_VERSION}
 
 
 @pytest.mark.parametrize(
