@@ -41,7 +41,10 @@ class FileCopySpec:
     """A request to read files from a task, or write files to it, as a tar archive."""
 
     path: str
-    """The path to read, or the directory to write to. A relative path starts at the task's own directory."""
+    """The path to read, or the directory to write to. A relative path starts at the task's own directory.
+
+    A final symbolic link is read as a link, unless the path ends in `/` or `/.`.
+    """
     is_written: bool = False
     keeps_owners: bool = False
     """Whether written files keep the owners that are recorded in the archive."""
@@ -53,10 +56,18 @@ class FileStat:
 
     name: str
     is_directory: bool
+    """Whether the file is a directory. In a task, this is also true for a symbolic link to a directory."""
     link: str = ""
-    """The target of a symbolic link, or an empty string for any other file."""
+    """The target of a symbolic link, or an empty string for any other file. A relative target starts at the link's
+    directory.
+    """
     tmpfs_below: tuple[str, ...] = ()
     """The tmpfs mount points below a container's directory, as relative paths. A copy cannot read or write their files."""
+
+
+def format_device_refusal(path: str) -> str:
+    """Return the error message for a lookup of a device, which a copy can neither read nor replace."""
+    return f"cannot copy to or from the device {path}; pipe the data through `swarm exec -i` with `cat` instead"
 
 
 ExecOutputCallback: TypeAlias = Callable[[bytes, bool], Awaitable[object]]
@@ -137,7 +148,10 @@ class SupportsExec(Protocol):
         ...
 
     async def file_stat(self, path: str) -> FileStat | None:
-        """Return information about a path in the task, or None if it does not exist."""
+        """Return information about a path in the task, or None if it does not exist. A dangling symbolic link exists.
+
+        Raises `ExecutorError` for a device.
+        """
         ...
 
 

@@ -103,7 +103,6 @@ def test_second_copy_replaces_links_and_special_files(tmp_path: Path) -> None:
     (tmp_path / "d").mkdir()
     (tmp_path / "mine").write_text("mine")
     (tmp_path / "d/symbolic").symlink_to("../mine")
-    (tmp_path / "d/directory").symlink_to("..")
     os.link(tmp_path / "mine", tmp_path / "d/hard")
     os.mkfifo(tmp_path / "d/fifo")
     files = ["d/symbolic", "d/hard", "d/fifo", "d/directory/mine"]
@@ -122,10 +121,18 @@ def test_second_copy_replaces_links_and_special_files(tmp_path: Path) -> None:
         assert (stat.S_IMODE(info.st_mode), info.st_mtime) == (0o751, 1234)
 
 
-def test_target_does_not_become_a_link_that_the_next_copy_would_follow(tmp_path: Path) -> None:
-    with pytest.raises(tarfile.TarError, match="a directory on this machine"):
-        unpack_bytes(make_archive([(SYMTYPE, "src", "..")]), tmp_path, "dst")
-    assert not os.listdir(tmp_path)
+def test_directory_does_not_replace_a_link(tmp_path: Path) -> None:
+    (tmp_path / "d").symlink_to(".")
+    with pytest.raises(tarfile.TarError, match="cannot replace the symbolic link 'd' with a directory"):
+        unpack_bytes(make_archive([(DIRTYPE, "d", ""), (REGTYPE, "d/f", "")]), tmp_path)
+    assert os.listdir(tmp_path) == ["d"] and (tmp_path / "d").is_symlink()
+
+
+@pytest.mark.parametrize(("kind", "mode"), [(REGTYPE, 0o1777), (DIRTYPE, 0o3777)])
+def test_only_bits_that_change_a_programs_user_are_dropped(kind: bytes, mode: int) -> None:
+    member = tarfile.TarInfo()
+    member.type, member.mode = kind, 0o7777
+    assert tar_archives.compute_copied_mode(member) == mode
 
 
 FILE = [(REGTYPE, "f", "x" * 2000)]

@@ -154,6 +154,10 @@ def cp(
         str, typer.Argument(metavar="TARGET", help="[NAME:]PATH, or - for a tar archive on standard output")
     ],
     archive: Annotated[bool, typer.Option("--archive", "-a", help="Archive mode (preserve file ownership)")] = False,
+    follow_link: Annotated[
+        bool, typer.Option("--follow-link", "-L", help="If SOURCE is a symbolic link, copy what it points to")
+    ] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", hidden=True)] = False,  # Docker's flag; no progress is shown
     socket: Socket = None,
 ) -> None:
     """Copy files between a task or volume and the local filesystem.
@@ -163,4 +167,4 @@ def cp(
     """
     from swarm.commands.exec import copying
 
-    copying.copy_files(build_context(socket), source, target, preserve_ownership=archive)
+    copying.copy_files(build_context(socket), source, target, preserve_ownership=archive, follow_link=follow_link)

@@ -16,7 +16,7 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.connection.calls import HijackedEngineConnection, RawEngineClient, format_engine_refusal
 from swarm.executors.docker.hidden_mounts import ContainerMounts, make_absolute_path
 from swarm.executors.docker.redaction import hide_mount_options
-from swarm.executors.exec import ExecOutputCallback, FileCopySpec, FileStat, StreamOnlyMixin
+from swarm.executors.exec import ExecOutputCallback, FileCopySpec, FileStat, StreamOnlyMixin, format_device_refusal
 from swarm.http.client import HttpClientError
 from swarm.http.values import Response
 from swarm.model.text.quote import truncate_input
@@ -24,6 +24,7 @@ from swarm.moved import add_released_names
 
 GO_FILE_MODE_DIRECTORY_BIT = 1 << 31
 """The directory bit of Go's file mode, which is the format that the engine reports."""
+GO_FILE_MODE_DEVICE_BIT = 1 << 26
 SYMLINK_DEPTH_MAX = 16
 
 
@@ -42,27 +43,36 @@ async def open_archive(engine: RawEngineClient, container: str, copy: FileCopySp
 
 
 async def stat_container_path(engine: RawEngineClient, container: str, path: str) -> FileStat | None:
+    """Return information about a path in a container, or None if it does not exist. Raises `ExecutorError` for a device."""
+    stat = await _fetch_path_stat(engine, container, path)
+    if stat is None:
+        return None
+    if stat["mode"] & GO_FILE_MODE_DEVICE_BIT:
+        raise ExecutorError(format_device_refusal(truncate_input(path)))
+    target: dict[str, Any] | None = stat
     for _ in range(SYMLINK_DEPTH_MAX):
-        stat = await _fetch_path_stat(engine, container, path)
-        if stat is None:
-            return None
-        if not stat["linkTarget"]:
-            return FileStat(stat["name"], bool(stat["mode"] & GO_FILE_MODE_DIRECTORY_BIT))
-        path = stat["linkTarget"]
-    return None
+        if target is None or not target["linkTarget"]:
+            break
+        target = await _fetch_path_stat(engine, container, target["linkTarget"])
+    is_directory = target is not None and bool(target["mode"] & GO_FILE_MODE_DIRECTORY_BIT)
+    return FileStat(stat["name"], is_directory, stat["linkTarget"])
 
 
 async def resolve_visible_path(
-    engine: RawEngineClient, container: str, mounts: ContainerMounts, path: str
+    engine: RawEngineClient, container: str, mounts: ContainerMounts, path: str, *, is_written: bool = False
 ) -> PurePosixPath:
     """Resolve the symbolic links in a container's path, which need not exist. Raise `ExecutorError` if the path is on a
     mount that the archive API cannot see.
+
+    As in the archive API, a final link is followed only if the path is written to, or ends in `/` or `/.`.
     """
     # The engine reports a link's target only for the last component, so each component is looked up in turn.
     resolved, exists = PurePosixPath("/"), True
-    for name in make_absolute_path(path).parts[1:]:
+    names = make_absolute_path(path).parts[1:]
+    follows_last = is_written or path.endswith(("/", "/."))
+    for position, name in enumerate(names, 1):
         resolved /= name
-        if exists:
+        if exists and (follows_last or position < len(names)):
             stat = await _fetch_path_stat(engine, container, str(resolved))
             exists = stat is not None
             if stat is not None and stat["linkTarget"]:

@@ -280,7 +280,7 @@ class DockerController:
 
     @_redact_errors
     async def copy(self, copy: FileCopySpec) -> ExecProcess:
-        await self._check_copy_path(copy.path)
+        await self._check_copy_path(copy.path, is_written=copy.is_written)
         return await open_archive(self._services.programs.engine, self._name, copy)
 
     @_redact_errors
@@ -289,14 +289,14 @@ class DockerController:
         stat = await stat_container_path(self._services.programs.engine, self._name, path)
         return None if stat is None else evolve(stat, tmpfs_below=tmpfs_below)
 
-    async def _check_copy_path(self, path: str) -> tuple[str, ...]:
+    async def _check_copy_path(self, path: str, *, is_written: bool = False) -> tuple[str, ...]:
         """Raise `ExecutorError` if the engine cannot copy to or from a path. Return the tmpfs mount points below it."""
         container_info = await self._inspect()
         if container_info is None:
             return ()  # The archive call reports the missing container.
         mounts = parse_container_mounts(container_info)
         return mounts.list_tmpfs_below(
-            await resolve_visible_path(self._services.programs.engine, self._name, mounts, path)
+            await resolve_visible_path(self._services.programs.engine, self._name, mounts, path, is_written=is_written)
         )
 
     @_redact_errors

@@ -7,16 +7,25 @@ killed with it.
 from __future__ import annotations
 
 import errno
+import re
 from collections.abc import Callable, Mapping
 from posixpath import normpath
 
 from attrs import define, evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.exec import DescriptorOffer, ExecOutputCallback, ExecSpec, FileCopySpec, FileStat
+from swarm.executors.exec import (
+    DescriptorOffer,
+    ExecOutputCallback,
+    ExecSpec,
+    FileCopySpec,
+    FileStat,
+    format_device_refusal,
+)
 from swarm.executors.process.launch import prepare_exec
 from swarm.executors.process.shim import SHELL
 from swarm.model.specs import ProcessSpec
+from swarm.model.text.quote import truncate_input
 from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
@@ -24,6 +33,7 @@ from swarm.ports.system.sessions import ProcessSession, open_session
 
 DEFAULT_TERM_ENTRY = "TERM=xterm"
 """The TERM setting for exec processes that have a terminal. Docker uses the same value."""
+_DESCRIPTOR_PATH_PATTERN = re.compile(r"/(dev|proc/[^/]+)/fd/\d+")
 # The first terminal that a session leader opens becomes its controlling terminal. Only root may join cgroups, so the
 # user is switched afterward.
 EXEC_SCRIPT = """\
@@ -118,14 +128,24 @@ class ProcessExecRunner:
         path = self._resolve_path(copy.path)
         if copy.is_written:
             owners = () if copy.keeps_owners else ("-o",)
-            return self.run(ExecSpec(("tar", "-C", path, "-xf", "-", *owners), has_input=True))
+            # Without `-p`, `tar` applies the umask unless the task runs as root.
+            return self.run(ExecSpec(("tar", "-C", path, "-xpf", "-", *owners), has_input=True))
         directory, _, name = path.rpartition("/")
+        if copy.path.rstrip("/").rpartition("/")[2] == ".":
+            directory, name = path, "."
+        elif copy.path.endswith("/") and disk.read_link_target(path):
+            name += "/."  # `tar` ignores a trailing slash
         return self.run(ExecSpec(("tar", "-C", directory or "/", "-cf", "-", "--", name or ".")))
 
     def file_stat(self, path: str) -> FileStat | None:
         host_path = self._resolve_path(path)
-        usage = disk.stat_file(host_path)
-        return None if usage is None else FileStat(host_path.rpartition("/")[2], disk.is_directory(host_path))
+        if not disk.has_entry(host_path):
+            return None
+        name, link = host_path.rpartition("/")[2], disk.read_link_target(host_path)
+        # `/dev/stdout` leads to a descriptor path, which here would resolve to a file of the daemon instead of the task.
+        if disk.is_device(host_path) or _DESCRIPTOR_PATH_PATTERN.fullmatch(host_path):
+            raise ExecutorError(format_device_refusal(truncate_input(path)))
+        return FileStat(name, disk.is_directory(host_path), link)
 
     def _resolve_path(self, path: str) -> str:
         return normpath(f"{self.spec.dir or self.scratch}/{path}" if not path.startswith("/") else path)

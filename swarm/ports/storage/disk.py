@@ -10,6 +10,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 
@@ -183,6 +184,31 @@ def get_file_identity(path: str) -> str:
 def is_directory(path: str) -> bool:
     """Return True if the path is a directory or a link to one."""
     return os.path.isdir(path)
+
+
+def has_entry(path: str) -> bool:
+    """Return True if the path exists, even as a dangling symbolic link."""
+    return os.path.lexists(path)
+
+
+def is_device(path: str) -> bool:
+    """Return True if the path itself is a character or block device."""
+    try:
+        return stat.S_IFMT(os.lstat(path).st_mode) in (stat.S_IFCHR, stat.S_IFBLK)
+    except OSError:
+        return False
+
+
+def read_link_target(path: str) -> str:
+    """Return the absolute path that a symbolic link points to, or an empty string if the path is not a link. Only the
+    last component of the result can be another link.
+    """
+    try:
+        target = os.readlink(path)
+    except OSError:
+        return ""
+    directory, name = os.path.split(os.path.join(os.path.dirname(path), target))
+    return os.path.normpath(os.path.join(os.path.realpath(directory), name))
 
 
 def can_enter_directory(path: str) -> bool:

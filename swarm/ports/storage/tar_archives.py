@@ -11,7 +11,7 @@ Three rules ensure that unpacking never changes anything outside the target dire
 The path of the target directory may itself pass through a link from an earlier archive. Checking a link's destination
 when it is created cannot prevent that, because later archives can change what it resolves to. Instead, every unpacked
 link is marked with a fixed modification time, and a target that is reached through a marked link is rejected. The
-user's own links still work.
+user's own links still work. FIFOs get the same mark, so that a later copy replaces one instead of blocking on it.
 
 `tarfile` is used only for parsing. Its own extraction works on paths, and its filters check them with `realpath`, which
 misses hard links.
@@ -25,6 +25,7 @@ import stat
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import IO, cast
 
 from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, shorten_path
@@ -32,33 +33,53 @@ from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, 
 HEADER_BYTES_MAX = 1 << 20
 """The maximum size of one member's extended headers, which `tarfile` reads into memory."""
 COPIED_LINK_MTIME = 347_155_262
-"""The modification time that marks a symbolic link as unpacked from an archive. A timestamp is used because symbolic
+"""The modification time that marks a symbolic link or a FIFO as unpacked. A timestamp is used because symbolic
 links cannot have extended attributes. The value is an even-numbered second in 1981, so that file systems can store it
 exactly.
 """
-_SYMLINKS_FOLLOWED_MAX = 40
+SYMLINKS_FOLLOWED_MAX = 40
 """The maximum number of symbolic links that Linux follows in one path."""
 _READ_CHUNK_BYTES = 256 << 10
 PathComponents = tuple[str, ...]
 
 
-def add_to_archive(archive: tarfile.TarFile, path: str, name: str, *, keeps_owners: bool = False) -> None:
-    """Add a file or a directory tree to an archive under `name`. The members belong to root unless `keeps_owners` is
-    set. If a path is longer than PATH_MAX, raise an `OSError` that includes the path.
+def add_to_archive(
+    archive: tarfile.TarFile,
+    path: str,
+    name: str,
+    *,
+    keeps_owners: bool = False,
+    on_skipped: Callable[[str], None] = lambda path: None,
+) -> None:
+    """Add a file or a directory tree to an archive under `name`, or only the directory's contents if `name` is `.`.
+
+    The members belong to root unless `keeps_owners` is set. `on_skipped` is called with the paths of sockets. If a path
+    is longer than PATH_MAX, raise an `OSError` that includes the path.
     """
+    first_names: dict[tuple[int, int], str] = {}
+
+    def adjust_header(info: os.stat_result, member: tarfile.TarInfo) -> tarfile.TarInfo:
+        member.mtime = info.st_mtime_ns // 10**9  # whole seconds, as in `docker cp`
+        member.uname = member.gname = ""  # `tar` would prefer the names to the numbers
+        if not keeps_owners:
+            member.uid = member.gid = 0
+        if info.st_nlink > 1 and (member.issym() or member.isdev()):  # `tarfile` links only regular files
+            first = first_names.setdefault((info.st_dev, info.st_ino), member.name)
+            if first != member.name:
+                member.type, member.linkname = tarfile.LNKTYPE, first
+        return member
+
     pending = [(path, name)]
     while pending:
         path, name = pending.pop()
-        archive.add(path, name, recursive=False, filter=None if keeps_owners else _reset_owner)
-        if stat.S_ISDIR(os.lstat(path).st_mode):
+        info = os.lstat(path)
+        if stat.S_ISSOCK(info.st_mode):
+            on_skipped(path)
+        elif name != ".":  # `tar` would apply the mode and owner of `.` to the directory that it unpacks into
+            archive.add(path, name, recursive=False, filter=partial(adjust_header, info))
+        if stat.S_ISDIR(info.st_mode):
             entries = sorted(os.listdir(path), reverse=True)
             pending += [(os.path.join(path, entry), os.path.join(name, entry)) for entry in entries]
-
-
-def _reset_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid = member.gid = 0
-    member.uname = member.gname = ""
-    return member
 
 
 def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
@@ -77,22 +98,25 @@ def extract_archive(
 ) -> None:
     """Unpack an archive into a directory. If `name` is not empty, it replaces the first component of each path.
 
-    `on_skipped` is called with the paths of devices and FIFOs, which are not created. The files belong to the caller,
-    unless `keeps_owners` is set and the caller is root. Raises `TarError` or `OSError`.
+    `on_skipped` is called with the paths of devices, which are not created. The files belong to the caller, unless
+    `keeps_owners` is set and the caller is root. The directory itself keeps its mode and owner. Raises `TarError` or
+    `OSError`.
     """
-    _refuse_copied_links(target_dir)
+    refuse_copied_links(target_dir)
     with closing(ArchiveExtraction(archive, target_dir, keeps_owners)) as extraction:
-        for member in _list_members(archive):
+        for member in list_members(archive):
             parts = split_path(rename_member_root(member.name, name))
             with translate_member_errors(member):
                 if member.isdir():
-                    extraction.add_directory(parts, member)
+                    if parts:
+                        extraction.refuse_non_directory(parts)
+                        extraction.add_directory(parts, member)
                 elif member.isreg():
                     extraction.add_file(parts, member)
                 elif member.issym():
-                    if parts == (name,):
-                        _refuse_link_to_directory(target_dir, name, member.linkname)
                     extraction.add_symbolic_link(parts, member)
+                elif member.isfifo():
+                    extraction.add_fifo(parts, member)
                 elif member.islnk():
                     extraction.add_hard_link(parts, split_path(rename_member_root(member.linkname, name)))
                 else:
@@ -102,8 +126,8 @@ def extract_archive(
 
 def write_single_file_content(archive: tarfile.TarFile, path: str) -> None:
     """Write the content of an archive's only file to an existing device or pipe. Raises `TarError` or `OSError`."""
-    _refuse_copied_links(os.path.dirname(path))
-    member = next(_list_members(archive), None)
+    refuse_copied_links(os.path.dirname(path))
+    member = next(list_members(archive), None)
     if member is None or not member.isreg() or member.sparse is not None:
         raise tarfile.TarError(f"only a regular file can be copied to {path}")
     with open(path, "wb") as target, translate_member_errors(member):
@@ -111,8 +135,8 @@ def write_single_file_content(archive: tarfile.TarFile, path: str) -> None:
 
 
 def rename_member_root(path: str, name: str) -> str:
-    """Return a member's path with its first component replaced by `name`, if `name` is not empty. Raises `TarError` for
-    an unsafe path.
+    """Return a member's path with its first component replaced by `name`, if `name` is not empty. A leading `.` counts
+    as a component. Raises `TarError` for an unsafe path.
     """
     parts = split_path(path)
     if ".." in parts or path.startswith("/"):
@@ -121,10 +145,12 @@ def rename_member_root(path: str, name: str) -> str:
         raise tarfile.TarError(
             f"the archive contains the path {shorten_path(path)!r}, which is longer than {PATH_BYTES_MAX} bytes"
         )
+    if name and path.startswith("./"):
+        parts = (".", *parts)
     return "/".join([name or (parts[0] if parts else "."), *parts[1:]])
 
 
-def _refuse_copied_links(directory: str) -> None:
+def refuse_copied_links(directory: str) -> None:
     """Resolve a path as the kernel does, and raise `TarError` if it passes through a link that an archive has created."""
     resolved = "/" if directory.startswith("/") else ""
     pending, followed = [*reversed(split_path(directory))], 0
@@ -135,28 +161,27 @@ def _refuse_copied_links(directory: str) -> None:
         if not stat.S_ISLNK(info.st_mode):
             resolved = os.path.normpath(path)
             continue
-        if info.st_mtime == COPIED_LINK_MTIME:
+        if is_marked_as_copied(info):
             raise tarfile.TarError(
                 f"refusing to follow {shorten_path(path)!r}, a symbolic link that an earlier copy created; "
                 "remove the link, or specify the directory that it points to"
             )
         followed += 1
-        if followed > _SYMLINKS_FOLLOWED_MAX:
+        if followed > SYMLINKS_FOLLOWED_MAX:
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), directory)
         destination = os.readlink(path)
         resolved = "/" if destination.startswith("/") else resolved
         pending += reversed(split_path(destination))
 
 
-def _refuse_link_to_directory(target_dir: str, name: str, destination: str) -> None:
-    """Raise `TarError` if the copy's target would itself become a symbolic link to a directory. A later copy to that
-    target would have to be rejected.
-    """
-    if os.path.isdir(os.path.join(target_dir, destination)):
-        raise tarfile.TarError(
-            f"{name} would become a symbolic link to {shorten_path(destination)!r}, a directory on this machine; "
-            "copy the link into an existing directory, or specify the path that it points to"
-        )
+def is_marked_as_copied(info: os.stat_result) -> bool:
+    """Return True if an `lstat` result is that of a symbolic link or a FIFO that an archive has created."""
+    return stat.S_IFMT(info.st_mode) in (stat.S_IFLNK, stat.S_IFIFO) and info.st_mtime == COPIED_LINK_MTIME
+
+
+def compute_copied_mode(member: tarfile.TarInfo) -> int:
+    """Return a member's mode without the bits that would let a program run as the user who unpacks it."""
+    return member.mode & ~(stat.S_ISUID if member.isdir() else stat.S_ISUID | stat.S_ISGID) & 0o7777
 
 
 def split_path(path: str) -> PathComponents:
@@ -176,6 +201,16 @@ class ArchiveExtraction:
 
     def close(self) -> None:
         self._stack.close()
+
+    def refuse_non_directory(self, parts: PathComponents) -> None:
+        """Raise `TarError` if something other than a directory exists at a path."""
+        self._enter_directory(parts[:-1])
+        with self._stack.annotate_errors(parts[-1]), suppress(FileNotFoundError):
+            mode = os.lstat(parts[-1], dir_fd=self._stack.descriptor).st_mode
+            if not stat.S_ISDIR(mode):
+                kind = "symbolic link" if stat.S_ISLNK(mode) else "file"
+                path = shorten_path("/".join(parts))
+                raise tarfile.TarError(f"cannot replace the {kind} {path!r} with a directory; remove it first")
 
     def add_directory(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
         """Create a directory, unless it already exists. A link or special file at that path is replaced, but a regular
@@ -215,15 +250,31 @@ class ArchiveExtraction:
     def add_symbolic_link(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
         with self._replace_atomically(parts) as (temporary, parent):
             os.symlink(member.linkname, temporary, dir_fd=parent)
-            if self._keeps_owners:
-                with suppress(OSError):
-                    os.chown(temporary, member.uid, member.gid, dir_fd=parent, follow_symlinks=False)
-            os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
-            if os.lstat(temporary, dir_fd=parent).st_mtime != COPIED_LINK_MTIME:
-                link = shorten_path("/".join(parts))
-                raise tarfile.TarError(
-                    f"cannot create {link!r}: the file system does not store timestamps of symbolic links"
-                )
+            self._mark_as_copied(temporary, parts, member)
+
+    def add_fifo(self, parts: PathComponents, member: tarfile.TarInfo) -> None:
+        with self._replace_atomically(parts) as (temporary, parent):
+            os.mkfifo(temporary, 0o600, dir_fd=parent)
+            # A descriptor is used because `chmod` would follow a link that has taken the FIFO's place.
+            descriptor = os.open(temporary, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW, dir_fd=parent)
+            try:
+                _set_metadata(descriptor, member, sets_owner=False)
+            finally:
+                os.close(descriptor)
+            self._mark_as_copied(temporary, parts, member)
+
+    def _mark_as_copied(self, temporary: str, parts: PathComponents, member: tarfile.TarInfo) -> None:
+        """Set the owner and the marker time of a new symbolic link or FIFO at the current position."""
+        parent = self._stack.descriptor
+        if self._keeps_owners:
+            with suppress(OSError):
+                os.chown(temporary, member.uid, member.gid, dir_fd=parent, follow_symlinks=False)
+        os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
+        if not is_marked_as_copied(os.lstat(temporary, dir_fd=parent)):
+            path = shorten_path("/".join(parts))
+            raise tarfile.TarError(
+                f"cannot create {path!r}: the file system does not store timestamps of symbolic links or FIFOs"
+            )
 
     def add_hard_link(self, parts: PathComponents, target_parts: PathComponents) -> None:
         if not self._has_created(target_parts):
@@ -316,19 +367,19 @@ def _copy_bytes(archive: tarfile.TarFile, target: IO[bytes], size: int) -> None:
 
 
 def _set_metadata(descriptor: int, member: tarfile.TarInfo, sets_owner: bool) -> None:
-    """Set a file's owner (only if `sets_owner` is true), mode and modification time. The setuid and setgid bits are
-    dropped. A file system may not support all of these attributes.
+    """Set a file's owner (only if `sets_owner` is true), mode and modification time. A file system may not support
+    all of these attributes.
     """
     if sets_owner:
         with suppress(OSError):
             os.fchown(descriptor, member.uid, member.gid)
     with suppress(OSError):
-        os.fchmod(descriptor, member.mode & 0o777)
+        os.fchmod(descriptor, compute_copied_mode(member))
     with suppress(OSError):
         os.utime(descriptor, (member.mtime, member.mtime))
 
 
-def _list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
+def list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
     """Yield the members, with the archive positioned at each member's data."""
     members = iter(archive)
     while True:

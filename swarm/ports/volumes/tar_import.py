@@ -48,7 +48,7 @@ class UnpackOptions:
     """Selects the metadata that the unpacked files get."""
 
     is_exact: bool = True
-    """Whether to keep setuid bits, extended attributes and FIFOs. `swarm cp` drops them."""
+    """Whether to keep setuid bits and extended attributes. `swarm cp` drops them."""
     keeps_owners: bool = True
     """Whether to keep the archive's numeric owners. Otherwise the files belong to this process's user."""
     is_privileged: bool = False
@@ -240,8 +240,8 @@ class _VolumeExtraction(tar_archives.ArchiveExtraction):
             return self.add_directory(parts, member)
         if member.islnk():
             return self.add_hard_link(parts, _split_safe_path(member.linkname))
-        if member.isdev() and not (member.isfifo() and self._options.is_exact):
-            return self._on_warning(f"skipped the device or FIFO {shorten_path(member.name)!r}")
+        if member.ischr() or member.isblk():
+            return self._on_warning(f"skipped the device {shorten_path(member.name)!r}")
         if not (member.isreg() or member.issym() or member.isfifo()):  # such as a part of a multi-volume archive
             raise tarfile.ReadError(f"{shorten_path(member.name)!r} has the unsupported type {member.type!r}")
         with self._replace_atomically(parts) as (temporary, parent):
@@ -287,7 +287,7 @@ class _VolumeExtraction(tar_archives.ArchiveExtraction):
         if "SCHILY.acl.access" in member.pax_headers and "system.posix_acl_access" not in attributes:
             self._on_warning("skipped ACLs in text form; only ACLs that are stored as extended attributes are kept")
         uid, gid = (member.uid, member.gid) if options.keeps_owners else (os.geteuid(), os.getegid())
-        mode = member.mode & (0o7777 if options.is_exact else 0o777)
+        mode = member.mode & 0o7777 if options.is_exact else tar_archives.compute_copied_mode(member)
         return _Metadata(uid, gid, mode, parse_mtime_ns(member), attributes)
 
     def _apply_metadata(self, parts: PathComponents, metadata: _Metadata) -> None:

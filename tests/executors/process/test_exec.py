@@ -139,6 +139,18 @@ async def test_files_are_copied_out_of_and_into_task(tmp_path: Path) -> None:
         assert await controller.file_stat(f"{tmp_path}/c") is None
 
 
+async def test_links_are_reported_and_devices_are_refused(tmp_path: Path) -> None:
+    async with task(tmp_path) as controller:
+        (tmp_path / "dangling").symlink_to("nowhere")
+        assert await controller.file_stat(f"{tmp_path}/dangling") == FileStat("dangling", False, f"{tmp_path}/nowhere")
+        assert await controller.file_stat("/dev/null/below") is None
+        output = await controller.file_stat("/dev/stdout")
+        assert output is not None
+        for path in ("/dev/null", output.link):  # following that link further would lead to the daemon's own output
+            with pytest.raises(ExecutorError, match="to or from the device"):
+                await controller.file_stat(path)
+
+
 async def test_invalid_exec_is_rejected(tmp_path: Path) -> None:
     async with task(tmp_path) as controller:
         assert (await collect_result(await controller.run_program(ExecSpec(("no-such-program",)))))[0] == 127

@@ -116,10 +116,10 @@ def test_unprivileged_user_gets_only_what_a_container_could_create(tmp_path):
         assert opened.getnames() == [".", "./sh"] and b"trusted" not in exported and len(warnings) == 2
 
 
-def test_copy_drops_setuid_bits_attributes_and_fifos(tmp_path):
+def test_copy_drops_setuid_bits_and_attributes(tmp_path):
     data = archive(member("a/b", mode=0o6755, pax_headers={"SCHILY.xattr.user.a": "1"}), member("f", tarfile.FIFOTYPE))
     staging, _ = unpack(data, tmp_path, UnpackOptions(is_exact=False, keeps_owners=False))
-    assert os.listdir(staging) == ["a"] and not read_attributes(staging / "a/b", follow_symlinks=False)
+    assert (staging / "f").is_fifo() and not read_attributes(staging / "a/b", follow_symlinks=False)
     assert [stat.S_IMODE((staging / name).stat().st_mode) for name in ("a", "a/b")] == [0o755, 0o755]
 
 
