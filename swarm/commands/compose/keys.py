@@ -262,7 +262,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_keys(SupportLevel.IGNORED, selinux=SELINUX_HINT),
     },
     "services.NAME.volumes[].volume": _mark_supported(
-        "nocopy labels", subpath="requires Docker Engine 26 or newer on the nodes"
+        "nocopy labels", subpath="for a local volume, requires Docker Engine 26 or newer on the nodes"
     ),
     "services.NAME.volumes[].tmpfs": _mark_supported("size mode"),
     "services.NAME.networks.NETWORK": {
@@ -328,7 +328,9 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         keep="a string or list such as `5,7d,4w,6m`, which is the default, or `all`",
     ),
     "volumes.NAME.x-cluster-spec": _mark_supported(
-        "group access_mode accessibility_requirements capacity_range secrets availability"
+        "group access_mode accessibility_requirements capacity_range secrets availability",
+        handle="the driver's ID of an existing volume, as with `swarm volume create --handle`",
+        owner="the `UID` or `UID:GID` that owns the new volume; by default, the user of its first container",
     ),
     "volumes.NAME.x-cluster-spec.access_mode": {
         **_mark_supported("scope sharing mount_volume"),

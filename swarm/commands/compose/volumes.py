@@ -72,7 +72,9 @@ def parse_cluster_spec(element: ComposeValue, volume: Mount) -> CsiVolumeSpec:
         availability=Availability[availability.upper()],
         file_system=mount["fs_type"].text(),
         mount_options=mount["mount_flags"].read_texts(),
+        handle=fields["handle"].text(),
         group=fields["group"].text(),
+        file_owner=fields["owner"].text(),
     )
 
 

@@ -124,6 +124,12 @@ Handle = Annotated[
     str | None,
     typer.Option("--handle", help="ID of an existing volume in the driver to adopt; adopted volumes are never deleted"),
 ]
+Owner = Annotated[
+    str | None,
+    typer.Option(
+        "--owner", help="With --driver: UID or UID:GID that owns the new volume (default: the first container's user)"
+    ),
+]
 Availability = Annotated[
     str | None,
     typer.Option(
@@ -161,6 +167,7 @@ def create(
     label: Label = None,
     handle: Handle = None,
     group: GroupOption = None,
+    owner: Owner = None,
 ) -> None:
     """Create a volume before a service uses it. Without --home, it is created where its first task runs."""
     from swarm.commands.volumes import csi, local
@@ -176,6 +183,7 @@ def create(
         "label": label,
         "handle": handle,
         "group": group,
+        "owner": owner,
     }
     wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep)
     if csi.is_csi_request(driver, csi_options, wishes != local.VolumeOptions()):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.commands.common.parse import parse_mount
 from swarm.commands.compose.export import build_compose_file
 from swarm.commands.compose.source.text import ComposeError
 from swarm.model.objects import Volume
@@ -76,3 +77,14 @@ def test_service_can_mount_any_volume_of_a_group() -> None:
 def test_a_volume_without_a_driver_is_refused(volume: str, words: str) -> None:
     with pytest.raises(ComposeError, match=words):
         stack_of(db(volume, "{type: cluster, source: data, target: /d}"))
+
+
+@pytest.mark.parametrize("kind", ["volume", "cluster"])
+def test_existing_volume_with_an_owner_is_mounted_by_subpath(kind: str) -> None:
+    mount = f"{{type: {kind}, source: data, target: /d, volume: {{subpath: a/b}}}}"
+    stack = stack_of(db("{driver: disks, x-cluster-spec: {handle: 4711, owner: '472:0'}}", mount))
+    assert [(volume.handle, volume.file_owner) for volume in stack.volumes] == [("4711", "472:0")]
+    runtime = stack.services[0].task.runtime
+    assert isinstance(runtime, ContainerSpec)
+    assert runtime.mounts == (Mount("/d", "s_data", MountType.CLUSTER, subpath="a/b"),)
+    assert parse_mount("type=cluster,source=s_data,target=/d,volume-subpath=a/b") == runtime.mounts[0]

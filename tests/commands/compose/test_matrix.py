@@ -144,7 +144,8 @@ VALUES: dict[str, str] = {
     "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all}",
     "volumes.NAME.x-cluster-spec": """{
         access_mode: {scope: multi}, accessibility_requirements: {requisite: [{segments: {zone: a}}]},
-        capacity_range: {required_bytes: 1G}, secrets: [{key: k, secret: s}], availability: pause, group: g
+        capacity_range: {required_bytes: 1G}, secrets: [{key: k, secret: s}], availability: pause, group: g,
+        handle: h, owner: 472
     }""",
     "volumes.NAME.x-cluster-spec.access_mode": "{scope: multi, sharing: all, mount_volume: {fs_type: xfs}}",
     "volumes.NAME.x-cluster-spec.access_mode.mount_volume": "{fs_type: xfs, mount_flags: [noatime]}",
