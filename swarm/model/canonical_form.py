@@ -55,6 +55,7 @@ T = TypeVar("T")
 ARCHITECTURE_ALIASES = {
     "x86_64": "amd64",
     "aarch64": "arm64",
+    "loongarch64": "loong64",
     **dict.fromkeys(("armv5tel", "armv6l", "armv7l", "armv8l"), "arm"),
     **dict.fromkeys(("i386", "i486", "i586", "i686"), "386"),
 }
@@ -91,6 +92,7 @@ def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
         schedule=_canonicalize_schedule(spec.schedule),
         routes=_sort_unique(map(canonicalize_route, spec.routes), lambda route: (route.host, route.path)),
         confinement=None,  # set by the leader, so not part of what the user specifies
+        image_platforms=None,  # follows from the image
         autoscale=spec.autoscale
         and evolve(
             spec.autoscale,
@@ -105,6 +107,9 @@ def keep_stored_notation(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSp
         return stored
     after, before = canonicalize_spec(desired), canonicalize_spec(stored)
     same = [field.name for field in fields(ServiceSpec) if getattr(after, field.name) == getattr(before, field.name)]
+    # The platforms change only with the image. A service that was stored without them must not look changed either.
+    if getattr(desired.task.runtime, "image", "") != getattr(stored.task.runtime, "image", ""):
+        same.remove("image_platforms")
     return evolve(desired, **{name: getattr(stored, name) for name in same})
 
 

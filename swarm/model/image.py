@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from swarm.model.specs import ImagePlatforms, Platform
 from swarm.model.text.quote import quote_input
 
 NAME_LENGTH_MAX = 255
@@ -91,6 +92,19 @@ def abbreviate_image(image: str) -> str:
     """Return the reference with its digest abbreviated."""
     name, at, digest = image.partition("@")
     return name + at + digest[:SHORT_DIGEST_LENGTH]
+
+
+def parse_registry_image(answer: Mapping[str, Any]) -> ImagePlatforms:
+    """Return the digest and platforms in an engine's answer to `GET /distribution/NAME/json`."""
+    listed = (
+        Platform(str(item.get("architecture") or ""), str(item.get("os") or ""))
+        for item in answer.get("Platforms") or ()
+    )
+    # Attestations are listed as `unknown/unknown`. Variants of an architecture, such as arm/v6 and arm/v7, become one.
+    platforms = tuple(dict.fromkeys(platform for platform in listed if platform.architecture != "unknown"))
+    # An index entry without a platform may run anywhere.
+    is_complete = all(platform.architecture and platform.os for platform in platforms)
+    return ImagePlatforms(str(answer["Descriptor"]["digest"]), platforms if is_complete else ())
 
 
 def list_registry_digests(description: Mapping[str, Any]) -> tuple[str, ...]:

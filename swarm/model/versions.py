@@ -161,6 +161,8 @@ GO_TEMPLATES_VERSION = 12
 """The version that added Go's full template language. Older nodes reject or misread anything but basic templates, and an
 older leader would assign them such tasks. See `FileTable.compute_template_version`.
 """
+IMAGE_PLATFORMS_VERSION = 12
+"""The version that added the platforms of a registry's image to a service's spec. Only managers need to support it."""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -416,6 +418,12 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, StackPart):
                 version = max([version, *map(_compute_csi_volume_version, change.object.content.volumes)])
+            if isinstance(change.object, StackPart) and any(
+                it.image_platforms for it in change.object.content.services
+            ):
+                version = max(version, IMAGE_PLATFORMS_VERSION)
+            if isinstance(change.object, Revision) and change.object.spec.image_platforms:
+                version = max(version, IMAGE_PLATFORMS_VERSION)
             if isinstance(change.object, Revision):
                 version = max(version, _compute_manager_version(change.object.spec))
                 version = max(

@@ -122,8 +122,8 @@ class RequestDispatcher:
             case api.GetImageProvenance():
                 return assert_result_type(request, await images.find_provenance(request.image))
             case api.ResolveDigest():
-                digest = await self._engine.resolve_digest(request.image, request.username, request.password)
-                return assert_result_type(request, api.ResolvedDigest(digest))
+                found = await self._engine.inspect_registry_image(request.image, request.username, request.password)
+                return assert_result_type(request, api.ResolvedDigest(found.digest, found.platforms))
             case api.MarkImagesUsed():
                 images.mark_images_used(request.digests)
                 return assert_result_type(request, Done())

@@ -17,7 +17,8 @@ from attrs import field, frozen
 
 from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable
 from swarm.http.values import Headers
-from swarm.model.image import PINNED_IMAGE_HOST
+from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image
+from swarm.model.specs import ImagePlatforms
 from swarm.transfer.messages import UnusedImage
 
 ENGINE_CALL_TIMEOUT_S = 30.0
@@ -130,12 +131,10 @@ class LocalEngine:
         removed = [await self.remove_image(name) for name in (*image.names, image.id)]
         return all(removed)
 
-    async def resolve_digest(self, image: str, username: str, password: str) -> str:
-        """Ask the image's registry for the digest that the image name currently refers to."""
+    async def inspect_registry_image(self, image: str, username: str, password: str) -> ImagePlatforms:
+        """Ask the image's registry for the digest and platforms that the image name currently refers to."""
         headers = (_build_auth_header(username=username, password=password),)
-        return str(
-            (await self._call_engine("GET", f"/distribution/{quote(image)}/json", headers))["Descriptor"]["digest"]
-        )
+        return parse_registry_image(await self._call_engine("GET", f"/distribution/{quote(image)}/json", headers))
 
     def push(self, repository: str, tag: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
         """Push an image, and yield the engine's progress messages."""

@@ -108,9 +108,10 @@ class ImageProvenance:
 
 @frozen
 class ResolvedDigest:
-    """The digest that a registry has for an image name."""
+    """The digest and platforms that a registry has for an image name."""
 
     digest: str
+    platforms: tuple[Platform, ...] = ()
 
 
 @frozen

@@ -255,7 +255,12 @@ def get_sample_values(runtime: type) -> dict[str, list[Any]]:
 def test_every_spec_field_has_sample_values() -> None:
     """A new field needs a row here, which forces a decision about the equivalent forms that clients send."""
     for cls, rows in (*RUNTIMES.items(), (TaskSpec, TASK), (ServiceSpec, SERVICE)):
-        assert {field.name for field in fields(cls)} - {"runtime", "task", "confinement"} == rows.keys(), cls
+        assert {field.name for field in fields(cls)} - {
+            "runtime",
+            "task",
+            "confinement",
+            "image_platforms",
+        } == rows.keys(), cls
 
 
 @pytest.mark.parametrize("runtime", RUNTIMES)

@@ -26,12 +26,13 @@ from swarm.commands.images import images
 from swarm.commands.local import log, recover, replay
 from swarm.commands.stacks import stack
 from swarm.commands.volumes import archives
+from swarm.executors.docker import image_pulls
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
-from swarm.model.specs import ContainerSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, ImagePlatforms, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
 from swarm.plan.drills import DrillReport
 from swarm.plan.images.registry_credentials import REGISTRY_HOST_LABEL as REGISTRY_LABEL
@@ -232,6 +233,7 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         (log, "_describe_entries", lambda *_: [sample(log.LoggedEntry)]),
         (replay, "_replay_entries", lambda *_: [sample(DecisionComparison)]),
         (Engine, "ask", lambda *_, **__: [{"stream": images.LOADED_IMAGE_PREFIX + NAME}]),
+        (image_pulls, "inspect_registry_image", lambda *_: ImagePlatforms(NAME)),
         (images, "offer_image", lambda *_, **__: SimpleNamespace(digest=NAME)),
         (import_services.SourceSwarm, "__init__", lambda *_: None),
         (import_services.SourceSwarm, "read", lambda _: None),

@@ -333,7 +333,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     # Service specs
     specs.ServiceSpec: _build_field_rules(
         "name task mode labels update rollback ports replace_after_s endpoint_mode after schedule autoscale "
-        "at_most_one confinement time_limit_s routes"
+        "at_most_one confinement time_limit_s routes image_platforms"
     ),
     specs.Route: _build_field_rules(
         "host port path protocol share auth_number allow redirect has_tls hidden_port", auth=_filter_secret_name
@@ -360,6 +360,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.GenericResource: _build_field_rules("kind amount items"),
     specs.RestartPolicy: _build_field_rules("condition delay_s max_attempts window_s is_delay_chosen"),
     specs.Placement: _build_field_rules("constraints preferences platforms max_replicas"),
+    specs.ImagePlatforms: _build_field_rules("digest platforms"),
     specs.Platform: _build_field_rules("architecture os"),
     specs.LogDriver: _build_field_rules("name", options=_filter_options),
     specs.FileReference: _build_field_rules("kind name number target uid gid mode"),

@@ -20,7 +20,7 @@ from swarm.actors.context import NodeContext
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.capabilities import ClusterRegistryCredentials, SharedImage
 from swarm.model.image import add_default_tag, format_image_name
-from swarm.model.specs import HostedImage, NodeDescription
+from swarm.model.specs import HostedImage, ImagePlatforms, NodeDescription
 from swarm.plan.images.holders import explain_unreachable_holders
 from swarm.plan.images.needs import IMAGE_DELETION_GRANT_TTL_S, normalize_image_reference
 from swarm.plan.images.registry_credentials import get_registry_host
@@ -363,13 +363,18 @@ class NodeImages:
 
     async def resolve(self, image: str) -> str:
         """Resolve an image to its digest in its registry, using the cluster's credentials. Raises `SwarmError`."""
+        return (await self.inspect_registry_image(image)).digest
+
+    async def inspect_registry_image(self, image: str) -> ImagePlatforms:
+        """Return an image's digest and platforms in its registry, using the cluster's credentials. Raises `SwarmError`."""
         login = await self.login(image)
         if login is None:
             raise SwarmError(
                 ErrorCode.NOT_FOUND, f"the cluster has no credentials for registry {get_registry_host(image)}"
             )
         result = await self._call_transfer_process(transfer.ResolveDigest(image, login.username, login.password))
-        return _unwrap_transfer_result(result).digest
+        found = _unwrap_transfer_result(result)
+        return ImagePlatforms(found.digest, found.platforms)
 
     async def offer(self, image: str, on_progress: Callable[[str], object]) -> OfferProgress:
         """Make one of the engine's images available to other nodes, and return once the managers have recorded it.

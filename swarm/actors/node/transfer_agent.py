@@ -21,6 +21,7 @@ from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.base import Executor
 from swarm.executors.capabilities import SharesImages
+from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
@@ -28,7 +29,14 @@ from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.messages.image_uploads import ImportedImage, OpenUploadOnNode, UploadTicket
-from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
+from swarm.wire.messages.images import (
+    GetImageOrigin,
+    ImageOrigin,
+    InspectRegistryImage,
+    OfferImage,
+    OfferProgress,
+    ResolveImage,
+)
 from swarm.wire.messages.volume_moves import MeasureDirectories
 
 TRANSFER_AGENT_ACTOR_NAME = "carrier"
@@ -62,6 +70,11 @@ class TransferAgent(Actor):
     def resolve_image(self, request: ResolveImage, turn: Turn[str]) -> None:
         """Look up an image's digest in its registry, using the cluster's registry credentials."""
         self.answer_in_job(turn, self._images.resolve, request.image)
+
+    @handles(InspectRegistryImage)
+    def inspect_registry_image(self, request: InspectRegistryImage, turn: Turn[ImagePlatforms]) -> None:
+        """Look up an image's digest and platforms in its registry, using the cluster's registry credentials."""
+        self.answer_in_job(turn, self._images.inspect_registry_image, request.image)
 
     @handles(MeasureDirectories)
     def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:

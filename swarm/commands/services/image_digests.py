@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from enum import StrEnum
 from functools import cache
 
@@ -32,10 +33,18 @@ from swarm.model.image import (
     is_immutable_reference,
 )
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs import ContainerSpec, ImagePlatforms, ServiceSpec
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, LookUpImage, OfferImage, OfferProgress, ResolveImage
+from swarm.wire.messages.images import (
+    GetImageOrigin,
+    ImageOrigin,
+    InspectRegistryImage,
+    LookUpImage,
+    OfferImage,
+    OfferProgress,
+    ResolveImage,
+)
 
 LOOKUP_TIMEOUT_S = 10.0
 PLANNED_DIGEST = f"sha256:{'0' * 64}"
@@ -78,7 +87,9 @@ def resolve_image(
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
-    if source == ImageFrom.REGISTRY or not _has_mutable_image(spec):
+    if not _has_mutable_image(spec):
+        return _add_pinned_image_platforms(context, spec, unresponsive_registries)
+    if source == ImageFrom.REGISTRY:
         return pin_registry_digest(spec, unresponsive_registries, context)
     pinned = pin_local_image(
         context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
@@ -99,6 +110,26 @@ def resolve_image(
     for note in notes:
         output.note(note)
     return pinned
+
+
+def _add_pinned_image_platforms(context: Context, spec: ServiceSpec, unresponsive_registries: set[str]) -> ServiceSpec:
+    """Return the spec with the platforms of an image that the user has pinned to a digest, if its registry lists them.
+
+    A name without a registry host is not looked up. It is often that of a local build, which Docker Hub need not learn.
+    """
+    runtime = spec.task.runtime
+    if (
+        not isinstance(runtime, ContainerSpec)
+        or find_image_problem(runtime.image)
+        or not get_registry_host(runtime.image)
+    ):
+        return spec
+    found = _inspect_registry_image(runtime, unresponsive_registries, context, on_error=lambda _: None)
+    return spec if found is None else _record_platforms(spec, found)
+
+
+def _record_platforms(spec: ServiceSpec, found: ImagePlatforms) -> ServiceSpec:
+    return evolve(spec, image_platforms=found if found.platforms else None)
 
 
 def _has_mutable_image(spec: ServiceSpec) -> bool:
@@ -271,8 +302,8 @@ def pin_registry_digest(
     *,
     on_note: Callable[[str], None] = output.note,
 ) -> ServiceSpec:
-    """Return the spec pinned to its image's digest, which is resolved through the local Docker Engine. Return the spec
-    unchanged if the digest cannot be resolved.
+    """Return the spec with its image's digest and platforms, which are resolved through the local Docker Engine. Return
+    the spec unchanged if the digest cannot be resolved.
 
     If the engine has no credentials for the registry, the node that `context` is connected to retries with the
     cluster's credentials.
@@ -283,34 +314,51 @@ def pin_registry_digest(
     if not _has_mutable_image(spec):
         return spec
     runtime = get_container(spec)
+    found = _inspect_registry_image(
+        runtime,
+        unresponsive_registries,
+        context,
+        on_error=lambda reason: on_note(_describe_unresolved_image(runtime.image, reason)),
+    )
+    return spec if found is None else _record_platforms(_pin_digest(spec, found.digest), found)
+
+
+def _inspect_registry_image(
+    runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None, on_error: Callable[[str], None]
+) -> ImagePlatforms | None:
+    """Ask the registry for the image's digest and platforms. If that fails, pass the reason to `on_error` and return None."""
     from swarm.executors.base import ExecutorError
 
     # Imported here because loading the Docker client is slow, and most commands do not need it.
-    from swarm.executors.docker.image_pulls import RegistryTimeout, resolve_image_digest
+    from swarm.executors.docker.image_pulls import RegistryTimeout, inspect_registry_image
 
     registry = get_registry_host(runtime.image)
     if registry in unresponsive_registries:
-        on_note(_describe_unresolved_image(runtime.image, "the registry did not respond earlier"))
-        return spec
+        on_error("the registry did not respond earlier")
+        return None
     login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
     try:
-        image = resolve_image_digest(runtime.image, login, os.environ)
+        return inspect_registry_image(runtime.image, login, os.environ)
     except ExecutorError as error:
         if isinstance(error, RegistryTimeout):
             unresponsive_registries.add(registry)
-        elif context is not None and (digest := _resolve_with_cluster_login(context, runtime.image)):
-            return replace_image(spec, f"{add_default_tag(runtime.image)}@{digest}")
-        on_note(_describe_unresolved_image(runtime.image, str(error)))
-        return spec
-    return replace_image(spec, image)
+        elif context is not None and (found := _inspect_with_cluster_login(context, runtime.image)):
+            return found
+        on_error(str(error))
+        return None
 
 
-def _resolve_with_cluster_login(context: Context, image: str) -> str:
-    """Resolve an image's digest with the cluster's registry credentials. Return "" if that fails."""
+def _inspect_with_cluster_login(context: Context, image: str) -> ImagePlatforms | None:
+    """Return an image's digest and platforms, using the cluster's registry credentials. Return None if that fails."""
     try:
-        return context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S)
-    except SwarmError:
-        return ""
+        return context.ask_or_raise(InspectRegistryImage(image), LOOKUP_TIMEOUT_S)
+    except SwarmError as error:
+        if error.code is not ErrorCode.INVALID:
+            return None
+    # An older daemon does not know that request, and can only return the digest.
+    with suppress(SwarmError):
+        return ImagePlatforms(context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S))
+    return None
 
 
 def _describe_unresolved_image(image: str, reason: str) -> str:

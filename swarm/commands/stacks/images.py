@@ -97,7 +97,7 @@ def _resolve_images(
     stored = {service.spec.name: service.spec.task.runtime for service in services}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
-    resolved: dict[str, str] = {}
+    resolved: dict[str, ServiceSpec] = {}
     silent: set[str] = set()
     for spec in stack.services:
         image, before = add_default_tag(get_container(spec).image), stored.get(spec.name)
@@ -111,8 +111,9 @@ def _resolve_images(
                 else:
                     pinned = resolve_image(context, spec, silent, plan_only=plan)
                     pinned = _require_earlier_build(context, stack, pinned, plan) if image in built else pinned
-                resolved[image] = get_container(pinned).image
-            spec = replace_image(spec, resolved[image])
+                resolved[image] = pinned
+            spec = replace_image(spec, get_container(resolved[image]).image)
+            spec = evolve(spec, image_platforms=resolved[image].image_platforms)
         yield spec
 
 

@@ -25,7 +25,8 @@ from swarm.executors.capabilities import ClusterImages, SharedImage
 from swarm.executors.docker.connection.engine import Engine, apply_docker_context
 from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
-from swarm.model.image import add_default_tag, get_registry_host
+from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image
+from swarm.model.specs import ImagePlatforms
 from swarm.moved import add_released_names
 from swarm.ports import threads
 
@@ -175,8 +176,13 @@ def _load_node_credentials(image: str) -> tuple[EngineAuthConfig, str]:
 
 
 def resolve_image_digest(image: str, registry_auth: str, env: Mapping[str, str]) -> str:
-    """Return `image` pinned to its current digest in the registry. The registry is queried through the engine that the
-    `docker` command would use. This call blocks.
+    """Return `image` pinned to its current digest in the registry. See `inspect_registry_image`."""
+    return f"{add_default_tag(image)}@{inspect_registry_image(image, registry_auth, env).digest}"
+
+
+def inspect_registry_image(image: str, registry_auth: str, env: Mapping[str, str]) -> ImagePlatforms:
+    """Return the current digest and the platforms of `image` in its registry. The registry is queried through the
+    engine that the `docker` command would use. This call blocks.
 
     Raises `RegistryTimeout` if the registry does not respond in time, and another `ExecutorError` if there is no engine
     or the registry does not have the image.
@@ -186,15 +192,15 @@ def resolve_image_digest(image: str, registry_auth: str, env: Mapping[str, str])
     auth = parse_auth(registry_auth)
     login = _load_node_credentials(image)[0] if auth is None else auth
 
-    def fetch_digest(api: APIClient) -> str:
+    def fetch_description(api: APIClient) -> ImagePlatforms:
         api.timeout = REGISTRY_TIMEOUT_S
         inspect: Callable[..., dict[str, Any]] = api.inspect_distribution
         try:
-            return str(inspect(image, auth_config=login)["Descriptor"]["digest"])
+            return parse_registry_image(inspect(image, auth_config=login))
         except ReadTimeout:
             raise RegistryTimeout(f"the image's registry did not respond within {REGISTRY_TIMEOUT_S} s") from None
 
-    return f"{add_default_tag(image)}@{Engine(apply_docker_context(env)).ask(fetch_digest, failing_is_final=True)}"
+    return Engine(apply_docker_context(env)).ask(fetch_description, failing_is_final=True)
 
 
 def encode_local_credentials(image: str) -> str:

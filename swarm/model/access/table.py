@@ -41,6 +41,7 @@ from swarm.model.specs import (
     GenericSpec,
     Global,
     GlobalJob,
+    ImagePlatforms,
     HealthCheck,
     Isolation,
     LogDriver,
@@ -227,6 +228,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
         ),
         "name": require_own_names("--name", "service"),
         "labels": LABELS_RULE,
+        "image_platforms": NESTED_FIELDS_RULE,
         "confinement": UNRESTRICTED_RULE,  # the leader overwrites it
     },
     TaskSpec: {
@@ -310,6 +312,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     RestartPolicy: allow_fields("condition delay_s max_attempts window_s is_delay_chosen"),
     UpdateConfig: allow_fields("parallelism delay_s failure_action monitor_s max_failure_ratio order"),
     Placement: {"platforms": NESTED_FIELDS_RULE, **allow_fields("constraints preferences max_replicas")},
+    ImagePlatforms: {"platforms": NESTED_FIELDS_RULE, **allow_fields("digest")},
     Platform: allow_fields("architecture os"),
     Replicated: allow_fields("replicas"),
     Global: {},

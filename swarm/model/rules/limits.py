@@ -227,6 +227,8 @@ def _iter_limited_lists(spec: ServiceSpec) -> Iterator[tuple[str, Sized, int]]:
     yield "placement preferences", placement.preferences, SPREAD_PREFERENCES_MAX
     yield "constraints", placement.constraints, CONSTRAINTS_MAX
     yield "platforms", placement.platforms, CONSTRAINTS_MAX
+    if spec.image_platforms is not None:
+        yield "image platforms", spec.image_platforms.platforms, CONSTRAINTS_MAX
     yield "generic resources", task.resources.reservations.generic, CONSTRAINTS_MAX
     yield "generic resource limits", task.resources.limits.generic, CONSTRAINTS_MAX
     yield "dependencies", spec.after, DEPENDENCIES_MAX

@@ -171,6 +171,15 @@ class Platform:
 
 
 @frozen(weakref_slot=False)
+class ImagePlatforms:
+    """The platforms for which a registry has the image with this digest."""
+
+    digest: str
+    platforms: tuple[Platform, ...] = ()
+    """Empty if the registry's answer does not name any."""
+
+
+@frozen(weakref_slot=False)
 class Placement:
     """The rules for which nodes a service's tasks may run on, and how they are spread."""
 
@@ -308,6 +317,10 @@ class ServiceSpec:
     """The maximum duration of a job's run in seconds, including waits and retries, or None for no limit."""
     routes: tuple[Route, ...] = ()
     """The hosts and paths under which the ingress nodes serve the service."""
+    image_platforms: ImagePlatforms | None = None
+    """The platforms that the registry listed when the client resolved the image. They apply only while the tasks' image
+    has the same digest, and never count as a change to the service.
+    """
 
     def format_task_suffix(self, slot: int, node: str) -> str:
         """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a

@@ -8,7 +8,8 @@ from swarm.model.canonical_form import normalize_architecture
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.image import format_image_name
 from swarm.model.objects import Node
-from swarm.model.specs import ContainerSpec, Platform, ServiceSpec, TaskSpec
+from swarm.model.placement.constraints import ConstraintError, compile_constraints
+from swarm.model.specs import ContainerSpec, Platform, ServiceSpec
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
@@ -42,21 +43,31 @@ def can_run_image(node_platform: Platform, image_platform: Platform) -> bool:
     )
 
 
-def find_required_platforms(task: TaskSpec, images: ImagePlatformTable | None) -> tuple[Platform, ...]:
-    """Return the platforms of the nodes that can run the task's image, or an empty tuple if the image imposes none.
+def find_required_platforms(spec: ServiceSpec, images: ImagePlatformTable | None) -> tuple[Platform, ...]:
+    """Return the platforms of the nodes that can run the service's image, or an empty tuple if the image imposes none.
 
-    Platforms in the task's placement take precedence, so that an image can be run under emulation on purpose.
+    Platforms in the task's placement take precedence, so that an image can be run under emulation on purpose. Next come
+    the reports of the nodes that serve the image, and then what its registry has listed.
     """
-    runtime = task.runtime
-    if images is None or task.placement.platforms or not isinstance(runtime, ContainerSpec):
+    runtime = spec.task.runtime
+    if spec.task.placement.platforms or not isinstance(runtime, ContainerSpec):
         return ()
-    reported = images.get_platforms(runtime.image.partition("@")[2])
-    return tuple(dict.fromkeys(platform for one in reported for platform in list_compatible_platforms(one)))
+    reported = () if images is None else images.get_platforms(runtime.image.partition("@")[2])
+    known = reported or get_registry_platforms(spec)
+    return tuple(dict.fromkeys(platform for one in known for platform in list_compatible_platforms(one)))
+
+
+def get_registry_platforms(spec: ServiceSpec) -> tuple[Platform, ...]:
+    """Return the platforms that the spec records for its image. Those of an earlier image are ignored."""
+    runtime, listed = spec.task.runtime, spec.image_platforms
+    if listed is None or not isinstance(runtime, ContainerSpec) or not runtime.image.endswith(f"@{listed.digest}"):
+        return ()
+    return listed.platforms
 
 
 def check_image_platform(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None) -> None:
     """Raise PRECONDITION if the spec switches to an image that no node can run."""
-    required = find_required_platforms(spec.task, view.images)
+    required = find_required_platforms(spec, view.images)
     runtime, old_runtime = spec.task.runtime, None if old_spec is None else old_spec.task.runtime
     if not required or not isinstance(runtime, ContainerSpec):
         return
@@ -64,8 +75,40 @@ def check_image_platform(view: StoreView, spec: ServiceSpec, old_spec: ServiceSp
         return
     # A node whose engine is not responding at the moment still counts.
     engines = [node for node in view.nodes() if "docker" in (*node.description.executors, *node.description.silent)]
-    if engines and not any(normalize_platform(node.description.platform) in required for node in engines):
-        raise make_platform_error(format_image_name(runtime.image), required[0], engines)
+    # An update would otherwise stop a running task for one that the constraints keep from every suitable node.
+    allowed = _apply_constraints(spec, engines) or engines
+    if not allowed or any(normalize_platform(node.description.platform) in required for node in allowed):
+        return
+    name = format_image_name(runtime.image)
+    listed = get_registry_platforms(spec)
+    error = (
+        _make_registry_platform_error(name, listed, allowed)
+        if listed
+        else make_platform_error(name, required[0], allowed)
+    )
+    if len(allowed) < len(engines):
+        raise SwarmError(error.code, f"{error.text} (counting only nodes that meet the constraints)", error.details)
+    raise error
+
+
+def _apply_constraints(spec: ServiceSpec, nodes: Iterable[Node]) -> list[Node]:
+    try:
+        return [*filter(compile_constraints(spec.task.placement.constraints).matches, nodes)]
+    except ConstraintError:  # stored by an earlier release
+        return []
+
+
+def _make_registry_platform_error(image: str, platforms: Iterable[Platform], nodes: Iterable[Node]) -> SwarmError:
+    offered = sorted({format_platform(node.description.platform) for node in nodes})
+    text = (
+        f"the registry has image {image} only for {truncate_input(', '.join(map(format_platform, platforms)))}, which "
+        f"no node can run: the nodes are {' and '.join(offered)}"
+    )
+    hint = (
+        f"use an image for {' or '.join(offered)}; to use an emulator or to wait for another node, name the node's platform with "
+        "--platform, or with `platform:` in a Compose file"
+    )
+    return SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
 def make_platform_error(image: str, platform: Platform, nodes: Iterable[Node]) -> SwarmError:

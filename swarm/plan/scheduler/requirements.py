@@ -136,7 +136,7 @@ def compute_requirements_key(
         None
         if is_process
         else (find_refusable_privileges(spec), list_required_devices(spec), count_reserved_gpus(spec)),
-        () if is_process else find_required_platforms(task, images),
+        () if is_process else find_required_platforms(spec, images),
     )
 
 
@@ -155,7 +155,7 @@ def build_requirements(
     requests = generic.merge_resource_requests(reserved.generic)
     if count_reserved_gpus(spec) and not any(request.kind == GPU_RESOURCE_KIND for request in requests):
         requests += (GenericResource(GPU_RESOURCE_KIND, count_reserved_gpus(spec)),)
-    image_platforms = find_required_platforms(task, images)
+    image_platforms = find_required_platforms(spec, images)
     return NodeRequirements(
         matcher=compiled,
         unreadable=unreadable,

@@ -24,6 +24,7 @@ from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
 from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.service_specs import drop_unusable_image_platforms
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.requests.transactions import find_commit_error
@@ -128,6 +129,7 @@ def propose_deploy(
         return restored
 
     resolved = resolve_declaration(declaration, inventory, restore_or_report)
+    resolved = evolve(resolved, services=tuple(drop_unusable_image_platforms(scratch, it) for it in resolved.services))
     draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
     warnings += proposal.result.warnings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.specs import SharedName
+from swarm.model.specs import ImagePlatforms, SharedName
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import LOCAL_ONLY, NODES, OPERATORS, At, wire_message
 
@@ -298,6 +298,14 @@ class ResolveImage(Request[str]):
     """Resolve an image to its registry digest with the cluster's credentials. Fails if there are no credentials or no
     such image.
     """
+
+    image: str
+
+
+@wire_message("images.inspect_registry", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
+@frozen
+class InspectRegistryImage(Request[ImagePlatforms]):
+    """Like `ResolveImage`, but also return the image's platforms."""
 
     image: str
 

@@ -29,7 +29,7 @@ from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker import image_pulls
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
-from swarm.model.specs import ContainerSpec, Platform, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, ImagePlatforms, Platform, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.image_uploads import UploadTicket
 from swarm.wire.messages.images import ImageOrigin
@@ -61,7 +61,9 @@ def uploaded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         monkeypatch.setattr(module, "find_local_image", lambda name: evolve(IMAGE, name=name))
     monkeypatch.setattr(upload, "upload_image", upload_image)
     monkeypatch.setattr(upload, "check_upload", lambda *_: "")
-    monkeypatch.setattr(image_pulls, "resolve_image_digest", lambda image, *_: f"{image}@{REGISTRY}")
+    monkeypatch.setattr(
+        image_pulls, "inspect_registry_image", lambda *_: ImagePlatforms(REGISTRY, (Platform("arm64", "linux"),))
+    )
     return names
 
 
@@ -99,7 +101,7 @@ def test_plan_works_before_the_first_build(monkeypatch: pytest.MonkeyPatch, caps
         raise ExecutorError("not found")
 
     monkeypatch.setattr(archive, "find_local_image", lambda _: None)
-    monkeypatch.setattr(image_pulls, "resolve_image_digest", refuse)
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", refuse)
     monkeypatch.setattr(Login, "ask_or_raise", lambda *_: "")
     text = "services: {web: {build: .}}"
     assert list_digests(text, ResolveImagePolicy.ALWAYS, build=False, plan=True) == [PLANNED_DIGEST]
@@ -205,6 +207,16 @@ def test_unreachable_engine_is_reported_before_an_earlier_build_is_used(
     monkeypatch.setattr(archive, "has_engine", lambda _: has_engine)
     assert list_digests("services: {web: {build: .}}", ResolveImagePolicy.ALWAYS, build=False) == [PUSHED]
     assert ("warning: this machine's images are not used" in capsys.readouterr().err) is has_engine
+
+
+@pytest.mark.usefixtures("uploaded")
+def test_every_service_of_a_registry_image_gets_its_platforms(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive, "find_local_image", lambda _: None)
+    stack = read_shop("services: {a: {image: nginx}, b: {image: nginx}}")
+    resolve = ResolveImagePolicy.ALWAYS
+    pinned = pin_images(Login("context:test"), stack, [], resolve=resolve, with_auth=False, build=False, plan=False)
+    expected = ImagePlatforms(REGISTRY, (Platform("arm64", "linux"),))
+    assert [spec.image_platforms for spec in pinned.services] == [expected, expected]
 
 
 def read_shop(text: str) -> Stack:

@@ -17,9 +17,9 @@ from swarm.commands.common.context import Context
 from swarm.commands.services.image_digests import add_registry_credentials, pin_registry_digest, resolve_image
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker import image_pulls
-from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, ImagePlatforms, Platform, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.images import ImageOrigin, LookUpImage, OfferProgress
+from swarm.wire.messages.images import ImageOrigin, InspectRegistryImage, LookUpImage, OfferProgress, ResolveImage
 
 
 @pytest.fixture(autouse=True)
@@ -90,12 +90,12 @@ def test_image_name_resolves_to_local_build_before_registry(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    def image_of_now(image: str, *_: object) -> str:
+    def resolve_in_registry(image: str, *_: object) -> ImagePlatforms:
         if not in_registry:
             raise ExecutorError("not found")
-        return f"{image}:latest@{in_registry}"
+        return ImagePlatforms(in_registry)
 
-    monkeypatch.setattr(image_pulls, "resolve_image_digest", image_of_now)
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", resolve_in_registry)
     monkeypatch.setattr(Node, "origins", {} if origin is None else {"app": origin})
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("app")))
     try:
@@ -120,15 +120,44 @@ def test_image_name_resolves_to_local_build_before_registry(
 def test_name_without_local_build_resolves_to_pushed_image(
     image: str, in_registry: str, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def resolve_in_registry(image: str, *_: object) -> str:
+    def resolve_in_registry(image: str, *_: object) -> ImagePlatforms:
         if not in_registry:
             raise ExecutorError("not found")
-        return f"{image}:latest@{in_registry}"
+        return ImagePlatforms(in_registry)
 
-    monkeypatch.setattr(image_pulls, "resolve_image_digest", resolve_in_registry)
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", resolve_in_registry)
     monkeypatch.setattr(Node, "pushed", {image: HERE})
     runtime = resolve_image(Node(""), ServiceSpec("shop_api", TaskSpec(ContainerSpec(image))), set()).task.runtime
     assert isinstance(runtime, ContainerSpec) and runtime.image.partition("@")[2] == digest
+
+
+ARM_IMAGE = ImagePlatforms(REGISTRY, (Platform("arm64", "linux"),))
+
+
+@pytest.mark.parametrize(
+    ("image", "expected"), [("app", ARM_IMAGE), (f"ghcr.io/app@{REGISTRY}", ARM_IMAGE), (f"app@{REGISTRY}", None)]
+)
+def test_platforms_of_the_registry_are_recorded(
+    image: str, expected: ImagePlatforms | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", lambda *_: ARM_IMAGE)
+    spec = resolve_image(Node(""), ServiceSpec("web", TaskSpec(ContainerSpec(image))), set())
+    assert (spec.image_platforms, spec.task.placement.platforms) == (expected, ())
+
+
+@pytest.mark.parametrize("is_older_daemon", [False, True])
+def test_image_is_resolved_with_the_clusters_login(is_older_daemon: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer(_: Node, request: InspectRegistryImage | ResolveImage, timeout_s: float) -> object:
+        if isinstance(request, ResolveImage):
+            return REGISTRY
+        if is_older_daemon:
+            raise SwarmError(ErrorCode.INVALID, "unknown message")
+        return ARM_IMAGE
+
+    monkeypatch.setattr(Node, "ask_or_raise", answer)
+    spec = pin_registry_digest(ServiceSpec("web", TaskSpec(ContainerSpec("ghcr.io/app"))), set(), Node(""))
+    assert spec.task.runtime == ContainerSpec(f"ghcr.io/app:latest@{REGISTRY}")
+    assert spec.image_platforms == (None if is_older_daemon else ARM_IMAGE)
 
 
 @pytest.fixture

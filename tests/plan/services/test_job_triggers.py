@@ -15,6 +15,7 @@ from swarm.model.specs import (
     CronSchedule,
     Dependency,
     GlobalJob,
+    ImagePlatforms,
     OverlapPolicy,
     ReplicatedJob,
     ServiceMode,
@@ -45,6 +46,7 @@ NEUTRAL_CHANGES: dict[str, object] = {
     "after": (Dependency("db", is_required=False),),
     "schedule": CronSchedule("0 3 1 1 *"),
     "confinement": Confinement("shop"),
+    "image_platforms": ImagePlatforms("sha256:a"),
     "mode": ReplicatedJob(max_concurrent=2),
 }
 """For each spec field that does not describe a job's work, a value that differs from the default."""
