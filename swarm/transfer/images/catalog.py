@@ -7,7 +7,7 @@ missing, somebody has deleted the image, and it is dropped from the catalog.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -125,12 +125,12 @@ class ImageCatalog:
         if self._entries.pop(digest, None) is not None:
             self._save()
 
-    def remove_missing_images(self, immutable_names: Mapping[str, str]) -> None:
-        """Remove the entries for images that are no longer in the engine under their immutable name."""
+    def remove_missing_images(self, immutable_names: Mapping[str, str], digests: Collection[str]) -> None:
+        """Remove those entries among `digests` whose images are no longer in the engine under their immutable name."""
         stale_digests = [
             digest
             for digest, entry in self._entries.items()
-            if add_default_tag(entry.immutable_name) not in immutable_names
+            if digest in digests and add_default_tag(entry.immutable_name) not in immutable_names
         ]
         for digest in stale_digests:
             del self._entries[digest]

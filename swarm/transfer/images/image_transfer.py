@@ -392,8 +392,9 @@ class ImageTransfer:
     # --- inventory and garbage collection --------------------------------------------------------------------------
     async def list_images(self) -> list[CatalogEntry]:
         """Drop the entries of images that the engine no longer has, and return the rest. Raises `EngineError`."""
-        if self._catalog.entries:
-            self._catalog.remove_missing_images(await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN))
+        # The listing can take seconds, and need not include an image that is shared or fetched in the meantime.
+        if digests := {entry.digest for entry in self._catalog.entries.values()}:
+            self._catalog.remove_missing_images(await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN), digests)
         return [*self._catalog.entries.values()]
 
     async def release(self, digest: str) -> bool:

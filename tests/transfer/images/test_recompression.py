@@ -212,3 +212,27 @@ async def test_peer_cannot_substitute_another_image(tmp_path: Path, autojump_clo
         with pytest.raises(BlobError, match="does not match the requested image"):
             await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "bad")
         nursery.cancel_scope.cancel()
+
+
+async def test_image_shared_during_a_slow_listing_stays_in_the_catalog(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    class SlowEngine(Engine):
+        delay_s = 0.0
+
+        async def list_image_names(self, pattern: str) -> dict[str, str]:
+            names, delay_s, self.delay_s = await super().list_image_names(pattern), self.delay_s, 0.0
+            await trio.sleep(delay_s)
+            return names
+
+    engine = SlowEngine(6, OCI)
+    async with trio.open_nursery() as nursery:
+        node = Node(tmp_path, {}, "m1", nursery, engine)
+        for name in ("deleted", "new"):
+            engine.build(f"{name}:latest", name.encode())
+        await engine.untag((await node.transfer.share("deleted", lambda text: None)).immutable_name)
+        engine.delay_s = 10.0
+        nursery.start_soon(node.transfer.list_images)
+        await trio.testing.wait_all_tasks_blocked()
+        await node.transfer.share("new", lambda text: None)
+    assert [entry.name for entry in await node.transfer.list_images()] == ["new:latest"]
