@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from contextlib import suppress
 
-from swarm.model.text.templates import ExpansionBudget, TemplateError
+from swarm.model.text.templates import ExpansionBudget, TemplateError, expand_template
 from swarm.model.text.templates.basic import BasicEvaluator
 from swarm.model.text.templates.checker import Checker
 from swarm.model.text.templates.parser import parse_template
@@ -28,6 +28,13 @@ def test_generated_templates_expand_as_in_go_or_are_refused_by_name() -> None:
 def test_examples_agree_with_go_exactly() -> None:
     for text in EXAMPLES:
         assert compare_with_answer(text, ANSWERS[text])[0] in (Outcome.SAME_OUTPUT, Outcome.BOTH_FAIL), text
+
+
+def test_no_template_can_change_the_text_before_its_first_placeholder() -> None:
+    """The check that a deployer owns a volume relies on this."""
+    for text in ANSWERS:
+        with suppress(TemplateError):
+            assert expand_template(f"shop_{text}", VALUES, TABLES).startswith("shop_"), text
 
 
 def test_basic_language_agrees_with_go_wherever_it_succeeds() -> None:
