@@ -24,7 +24,9 @@ def count_expansions(monkeypatch, services, replicas):
     world.run()
     calls, expand = [], mounts.expand_template
     with monkeypatch.context() as patch:
-        patch.setattr(mounts, "expand_template", lambda *arguments: calls.append(arguments) or expand(*arguments))
+        patch.setattr(
+            mounts, "expand_template", lambda *args, **options: calls.append(args) or expand(*args, **options)
+        )
         VolumesPlanner().plan(world.store, [VOLUME_KEY_PREFIX + "a-2"], VolumesMemory(), world.now, world.ids)
     return len(calls)
 
