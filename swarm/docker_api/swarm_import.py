@@ -10,7 +10,7 @@ from attrs import evolve, field, frozen
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.docker_api.files import RequestedFile, parse_file_spec
 from swarm.docker_api.json_field import JsonField
-from swarm.docker_api.network_json import parse_network_spec
+from swarm.docker_api.network_json import OVERLAY_DRIVER, parse_network_spec
 from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.ingress.label import qualify_auth_secrets
@@ -19,7 +19,7 @@ from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.model.volumes.mounts import is_local_volume, is_writable_data_mount
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-_NETWORK_KEYS = ("Name", "Labels", "Internal", "Attachable")
+_NETWORK_KEYS = ("Name", "Labels", "Internal", "Attachable", "EnableIPv6")
 _TERMINAL_STATES = frozenset(("complete", "shutdown", "failed", "rejected", "remove", "orphaned"))
 _DROPPED_NETWORK_OPTIONS = frozenset(("com.docker.network.driver.overlay.vxlanid_list",))
 
@@ -146,7 +146,15 @@ def _convert_service(spec: Mapping[str, Any], names: _DockerSwarmNames) -> Impor
 
 
 def _convert_network(network_json: Mapping[str, Any]) -> NetworkSpec:
-    """Convert a network, dropping its addresses because the cluster assigns its own."""
+    """Convert a network, dropping its addresses because the cluster assigns its own. Raises INVALID unless it is an
+    overlay network: a service that was on the LAN through macvlan would become unreachable on an overlay.
+    """
+    if (driver := network_json.get("Driver", OVERLAY_DRIVER)) != OVERLAY_DRIVER:
+        raise SwarmError(
+            ErrorCode.INVALID,
+            f"network {network_json['Name']} uses the {driver} driver, but the cluster has only overlay networks; "
+            "move the service to an overlay network or to the host network first",
+        )
     options = {
         key: value for key, value in (network_json.get("Options") or {}).items() if key not in _DROPPED_NETWORK_OPTIONS
     }

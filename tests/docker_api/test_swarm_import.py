@@ -128,6 +128,17 @@ def test_service_that_cannot_be_imported_reports_the_reason() -> None:
     ]
 
 
+@pytest.mark.parametrize("driver", ["macvlan", "ipvlan", "bridge", "weaveworks/net-plugin:latest"])
+def test_service_on_a_network_of_another_driver_is_refused(driver: str) -> None:
+    (found,) = convert_services(evolve(SWARM, networks=[{**SWARM.networks[0], "Driver": driver}]))
+    assert isinstance(found, UnimportableService) and f"network back uses the {driver} driver" in found.why
+
+
+def test_imported_network_keeps_ipv6() -> None:
+    (found,) = convert_services(evolve(SWARM, networks=[{**SWARM.networks[0], "EnableIPv6": True}]))
+    assert isinstance(found, ImportableService) and found.networks[0].has_ipv6
+
+
 def test_imported_service_lists_nodes_with_unfinished_tasks() -> None:
     states = {"m1": "running", "m2": "shutdown", "m3": "preparing", "m4": "failed"}
     tasks = [{"ServiceID": "9kpau", "NodeID": f"id-{node}", "Status": {"State": it}} for node, it in states.items()]
