@@ -5,10 +5,14 @@ On the engine, a cluster network is a bridge with a different ID and a name such
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from attrs import frozen
+
+from swarm.docker_api.object_index import derive_network_id
+from swarm.model.addresses.subnets import format_bridge_name
+from swarm.model.objects import Network
 
 
 @frozen
@@ -35,6 +39,14 @@ class Bridge:
 
 Bridges = Mapping[str, Bridge]
 """Bridges, keyed by their name on the engine."""
+
+
+def derive_bridges(networks: Iterable[Network]) -> Bridges:
+    """Return the bridges that these networks have on any node. The gateways are left empty, since they differ by node."""
+    bridges = [
+        Bridge(format_bridge_name(network.number), network.name, derive_network_id(network), "") for network in networks
+    ]
+    return {bridge.name: bridge for bridge in bridges}
 
 
 def translate_container(container: dict[str, Any], bridges: Bridges) -> dict[str, Any]:

@@ -19,7 +19,8 @@ from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.engine import EngineBackend, EngineResponse, RemoteEngineBackend
 from swarm.actors.exec.exec import resolve_exec_task
 from swarm.actors.exec.tunnel import dial_remote_engine
-from swarm.http.values import HandlerResult, HttpRejection, HttpRequest
+from swarm.docker_api.bridges import derive_bridges, translate_container
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, json_response
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.view import StoreView
@@ -66,9 +67,24 @@ class RemoteContainers:
         if isinstance(local, EngineResponse) and local.status != 404:
             return None
         request = retarget_request(request, task)
+        if parts[3] == "json" and request.method == "GET":
+            return await self.inspect_container(request, task.node_id)
         if parts[3] != "exec":
             return await self.get_engine(task.node_id).hand_over(request)
         return await self.create_exec(request, task.node_id)
+
+    async def inspect_container(self, request: HttpRequest, node_id: NodeId) -> HandlerResult:
+        """Inspect a container on the node's engine, and replace its bridges with the cluster's networks."""
+        manager = self.cluster.find_manager()  # None if this node was demoted during the request
+        bridges = {} if manager is None else derive_bridges(manager.view().networks.all())
+        engine = self.get_engine(node_id)
+        # There is no timeout, because `docker inspect --size` can take arbitrarily long.
+        response = await engine.ask("GET", await engine.negotiate_target(request), timeout_s=None)
+        if isinstance(response, HttpRejection):
+            return response
+        if response.status != 200:
+            return response.response
+        return json_response(translate_container(response.value, bridges))
 
     async def create_exec(self, request: HttpRequest, node_id: NodeId) -> HandlerResult:
         """Create an exec instance on the node's engine, and remember the node for the requests that follow."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
@@ -36,6 +35,7 @@ from swarm.actors.engine_api.users.inspection import filter_container_inspection
 from swarm.actors.engine_api.users.rights import RouteBackend, authorize_route, find_route_rule
 from swarm.actors.engine_api.versions import check_api_version
 from swarm.ca.identity import Peer
+from swarm.docker_api.bridges import derive_bridges, translate_container
 from swarm.docker_api.containers import render_containers
 from swarm.docker_api.filters import parse_filters
 from swarm.executors.exec import ExecSpec, FileCopySpec
@@ -177,8 +177,11 @@ class UserApiDispatcher:
             return await self._create_exec(request, pattern, task, view, user)
         rebuilt, engine = rebuild_request(request, pattern, task.status.handle), elsewhere.get_engine(task.node_id)
         if verb == "json":
+            spec, bridges = view.spec_of(task), derive_bridges(view.networks.all())
             return await _inspect_and_filter_object(
-                engine, rebuilt, partial(filter_container_inspection, user, view.spec_of(task))
+                engine,
+                rebuilt,
+                lambda value: filter_container_inspection(user, spec, translate_container(value, bridges)),
             )
         if verb == "top":  # command lines may contain secrets
             authorize_message(view, user, RunExec(task.id, ExecSpec(("ps",)), ""))
