@@ -182,7 +182,7 @@ def _compute_plugin_affinity(
     with_driver = [node for node in view.nodes() if find_plugin_description(node, driver)]
     if not with_driver:
         return _build_missing_plugin_affinity(view, driver)
-    if find_plugin_capabilities(view, driver) is None and not volume.claims:
+    if find_plugin_capabilities(view, volume) is None and not volume.claims:
         text = explain_missing_controller(view, ControllerNeed(driver, is_attachment=False))
         return _exclude_all_nodes(text, "start the driver's controller plugin on one of the nodes")
     accessible_nodes = [node for node in with_driver if is_accessible_from(volume, node)]
@@ -310,7 +310,7 @@ def format_volume_status(view: StoreView, volume: CsiVolume) -> str:
     error = blocker or format_plugin_error(volume, volume.trouble)
     if volume.step is CsiVolumePhase.DELETING:
         return f"being deleted{f': {error}' if error else ''}"
-    if is_existing_volume(volume, find_plugin_capabilities(view, volume.spec.driver)):
+    if is_existing_volume(volume, find_plugin_capabilities(view, volume)):
         return f"not usable yet: {error}" if error else "ready for its first task"
     if error:
         return f"not created yet: {error}"

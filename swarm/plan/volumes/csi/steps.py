@@ -77,11 +77,15 @@ def find_plugin_description(node: Node | None, driver: str) -> CsiPluginDescript
     return next((plugin for plugin in drivers if plugin.name == driver and plugin.node_name), None)
 
 
-def find_plugin_capabilities(view: StoreView, driver: str) -> CsiCapabilities | None:
-    """Return the CSI plugin's capabilities, or None until a node that runs its controller has reported them."""
+def find_plugin_capabilities(view: StoreView, volume: CsiVolume) -> CsiCapabilities | None:
+    """Return the capabilities of the volume's CSI plugin, or None while no node that runs its controller reports them."""
+    driver = volume.spec.driver
     plugins = [plugin for _, plugin in list_plugin_instances(view, driver) if plugin.node_name or plugin.has_controller]
     creates, attaches = any(plugin.creates for plugin in plugins), any(plugin.attaches for plugin in plugins)
-    if not plugins or (any(plugin.has_controller for plugin in plugins) and not creates and not attaches):
+    # Some node plugins do not advertise their controller, but a volume that the plugin has created proves that there is
+    # one. Assuming otherwise while it is away would skip the calls that detach and delete the volume.
+    has_controller = (volume.handle and not volume.is_adopted) or any(plugin.has_controller for plugin in plugins)
+    if not plugins or (has_controller and not creates and not attaches):
         return None
     return CsiCapabilities(creates, attaches)
 
@@ -151,7 +155,7 @@ def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: Id
 
     Return the volume unchanged if no such step is due, or None if its record can be deleted.
     """
-    capabilities = find_plugin_capabilities(view, volume.spec.driver)
+    capabilities = find_plugin_capabilities(view, volume)
     if (
         volume.step is CsiVolumePhase.DELETING
         and not volume.claims
@@ -385,7 +389,7 @@ def explain_blocked_volume(view: StoreView, volume: CsiVolume) -> str:
     """Return why the volume cannot make progress for lack of a controller, or an empty string if it can."""
     if volume.call is not None:
         return ""
-    consumers, capabilities = find_csi_consumers(view, volume.id), find_plugin_capabilities(view, volume.spec.driver)
+    consumers, capabilities = find_csi_consumers(view, volume.id), find_plugin_capabilities(view, volume)
     is_unneeded = volume.step is CsiVolumePhase.DELETING and _has_nothing_to_delete(volume, capabilities)
     if capabilities is None:
         attached = {claim.node_id for claim in volume.claims if claim.step is CsiClaimPhase.ATTACHED}

@@ -6,8 +6,10 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create, Update
+from swarm.model.ids import NodeId
 from swarm.model.specs import (
     ContainerSpec,
+    CsiPluginDescription,
     CsiVolumeSpec,
     Global,
     Mount,
@@ -31,7 +33,7 @@ from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.csi.steps import RESTART_HOLD_S
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
-from tests.plan.volumes.csi.world import World, database
+from tests.plan.volumes.csi.world import DRIVER, World, database
 from tests.plan.world import list_remaining_changes
 
 SHARED = {"scope": VolumeScope.MULTI, "sharing": VolumeSharing.ALL}
@@ -120,6 +122,34 @@ def test_global_task_on_a_node_without_the_node_plugin_is_explained() -> None:
     world.create(database(source="shared", mode=Global()))
     world.run()
     assert world.where() == ["w1", "w2"] and "m1 does not run the node plugin of driver disk" in world.error()
+
+
+def report_plugins(world: World, node_id: str, *plugins: CsiPluginDescription) -> None:
+    node = world.store.node(NodeId(node_id))
+    assert node is not None
+    world.commit(Update(evolve(node, description=evolve(node.description, drivers=plugins))))
+
+
+@pytest.mark.parametrize("change", ["drain", "deletion"])
+def test_created_volume_waits_for_a_controller_that_its_node_plugins_do_not_advertise(change: str) -> None:
+    world = make_split_world()
+    for name in ("w1", "w2"):
+        report_plugins(world, name, CsiPluginDescription(DRIVER, f"{name}.disk"))
+    world.create(database())
+    world.run()
+    (home,) = world.where()
+    report_plugins(world, "m1")  # as after a restart of its daemon
+    if change == "drain":
+        world.set_node(home, availability=Availability.DRAIN)
+        world.pass_time(60)
+    else:
+        delete_volume(world)
+    assert [claim.node_id for claim in world.volume().claims] == [home]
+    assert "no node runs the controller plugin" in format_volume_status(world.store, world.volume())
+    report_plugins(world, "m1", CsiPluginDescription(DRIVER, has_controller=True, creates=True, attaches=True))
+    world.pass_time(60)
+    other = "w1.disk" if home == "w2" else "w2.disk"
+    assert world.attached == ({"swarm-vdata": {other}} if change == "drain" else {})
 
 
 # --- node-local plugins --------------------------------------------------------------------------------------------
