@@ -367,10 +367,8 @@ def _build_controller_need(
     """Describe the controller that one of the volume's pending calls needs."""
     driver, failed_on = volume.spec.driver, NO_NODE if failure is None else failure.node_id
     if claim_node_id:
-        # Once a node has left the cluster, any controller may confirm that the volume is detached from it.
-        known = volume.topologies if view.node(claim_node_id) is not None else ()
         return ControllerNeed(
-            driver, True, _find_node_topologies(view, driver, claim_node_id) or known, NO_NODE, failed_on
+            driver, True, _find_attachment_topologies(view, volume, claim_node_id), NO_NODE, failed_on
         )
     if volume.handle:
         return ControllerNeed(driver, False, volume.topologies, NO_NODE, failed_on)
@@ -378,6 +376,19 @@ def _build_controller_need(
     node_id = find_first_consumer_node(consumers) or failed_on
     topologies = _find_node_topologies(view, driver, node_id)
     return ControllerNeed(driver, False, topologies, node_id if topologies else NO_NODE, failed_on)
+
+
+def _find_attachment_topologies(view: StoreView, volume: CsiVolume, node_id: NodeId) -> tuple[Topology, ...]:
+    """Return the topologies whose controllers may attach the volume to this node or detach it. Empty means all."""
+    node = view.node(node_id)
+    if node is None:
+        return ()  # any controller may confirm that the volume is detached from a node that has left the cluster
+    # Network storage such as LINSTOR also has node IDs in its topology, and must fail over without the lost node's
+    # controller. Any node that can reach the volume may detach it. For a node-local volume, there is no other such node.
+    is_location_known = bool(volume.topologies) or not volume.is_adopted
+    if node.status.state is not NodeState.READY and is_location_known:
+        return volume.topologies
+    return _find_node_topologies(view, volume.spec.driver, node_id) or volume.topologies
 
 
 def _find_node_topologies(view: StoreView, driver: str, node_id: NodeId) -> tuple[Topology, ...]:

@@ -198,6 +198,22 @@ def test_node_local_volume_whose_create_reply_was_lost_is_deleted_on_its_node() 
     assert {node for node, _ in world.calls} == {"w2"} and world.attached == {}
 
 
+@pytest.mark.parametrize("is_everywhere", [True, False], ids=["accessible everywhere", "accessible from its zone"])
+def test_network_volume_fails_over_although_its_plugin_has_node_ids_in_its_topology(is_everywhere: bool) -> None:
+    world = World("w1 w2")
+    for name in ("w1", "w2"):
+        topology = Topology({"zone": "a", "host": name})
+        report_plugins(world, name, CsiPluginDescription(DRIVER, name, 0, topology, True, True, True))
+    world.created_in = None if is_everywhere else Topology({"zone": "a"})
+    world.make()
+    world.create(database())
+    world.run()
+    (home,) = world.where()
+    world.lose(home)
+    world.pass_time(60)
+    assert world.where() == ["w1" if home == "w2" else "w2"]
+
+
 def test_replicas_of_a_new_volume_are_placed_in_one_topology() -> None:
     world = make_node_local_world(**SHARED)
     world.create(database(mode=Replicated(3)))
