@@ -140,4 +140,5 @@ def may_initialize_mount(volume: CsiVolume, mount: Mount) -> bool:
     """Return whether the mounted directory gets an owner if it is still unused. The root of an existing volume belongs to
     whoever created it, so it is changed only if the user has named an owner.
     """
-    return not mount.read_only and bool(volume.spec.file_owner or mount.subpath or not volume.is_adopted)
+    is_root = set(mount.subpath.split("/")) <= {"", "."}
+    return not mount.read_only and (bool(volume.spec.file_owner) or not is_root or not volume.is_adopted)

@@ -342,6 +342,7 @@ def test_owners_and_subpaths_need_upgraded_managers() -> None:
         ("theirs", "", "", False, False),
         ("theirs", "472", "", False, True),
         ("theirs", "", "a", False, True),
+        ("theirs", "", "./", False, False),
     ],
 )
 def test_root_of_an_existing_volume_keeps_its_owner(
