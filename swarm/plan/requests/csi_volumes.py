@@ -23,6 +23,7 @@ from swarm.plan.requests.in_use import find_potential_consumers
 from swarm.plan.requests.views import VolumeView
 from swarm.plan.volumes.csi.group_assignment import is_needed_by_owner
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
+from swarm.plan.volumes.csi.steps import find_plugin_capabilities, is_existing_volume
 
 _DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
 _OWNER_PATTERN = re.compile(r"[0-9]{1,10}(:[0-9]{1,10})?")
@@ -60,7 +61,31 @@ def create_csi_volume(view: StoreView, spec: CsiVolumeSpec, now: Instant, ids: I
     if view.volumes.of_drivers.get_by_name(spec.name) is not None:
         hint = f"run `swarm volume inspect {spec.name}` to see the existing volume"
         raise SwarmError(ErrorCode.EXISTS, f"volume {spec.name} already exists", {"hint": hint})
-    return (Create(CsiVolume(ids.new(), spec, created_at=now)),)
+    volume = CsiVolume(ids.new(), spec, created_at=now)
+    _require_unique_handle(view, volume)
+    return (Create(volume),)
+
+
+def _require_unique_handle(view: StoreView, volume: CsiVolume) -> None:
+    """Refuse a second volume for the same storage.
+
+    Claims are tracked per volume, but attachments and mounts exist per handle. Two such volumes could put a single-node
+    disk on two nodes, and releasing or deleting one would take the storage away from the other's tasks.
+    """
+    capabilities, driver = find_plugin_capabilities(view, volume), volume.spec.driver
+
+    def get_handle(candidate: CsiVolume) -> str:
+        spec = candidate.spec
+        return candidate.handle or ((spec.handle or spec.name) if is_existing_volume(candidate, capabilities) else "")
+
+    handle = get_handle(volume)
+    for other in view.volumes.of_drivers.all() if handle else ():
+        if other.spec.driver == driver and get_handle(other) == handle:
+            raise SwarmError(
+                ErrorCode.INVALID,
+                f"volume {other.id} already has the handle {quote_input(handle)} of driver {driver}: mount that volume "
+                "instead, or give a different handle",
+            )
 
 
 def _measure_metadata(spec: CsiVolumeSpec) -> MetadataSize:

@@ -11,6 +11,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, CsiVolumePhase, FileKind, MountType, VolumeScope, VolumeSharing
+from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.requests import csi_volumes
 from swarm.plan.requests.volumes import remove_volumes
 from tests.plan.requests.world import NOW, World
@@ -34,6 +35,19 @@ def test_duplicate_name_is_refused() -> None:
     with pytest.raises(SwarmError) as refused:
         csi_volumes.create_csi_volume(world.store, DATA, NOW, world.ids)
     assert refused.value.code is ErrorCode.EXISTS
+
+
+@pytest.mark.parametrize("is_existing", [True, False], ids=["existing", "created by the cluster"])
+def test_second_volume_for_the_same_storage_is_refused(is_existing: bool) -> None:
+    spec = evolve(DATA, handle="4711" if is_existing else "")
+    world = World()
+    world.apply((Create(CsiVolume("1", spec, handle="" if is_existing else "4711")),))
+    second = CsiVolumeSpec("other", DATA.driver, handle="4711")
+    with pytest.raises(SwarmError, match="volume data already has the handle") as refused:
+        csi_volumes.create_csi_volume(world.store, second, NOW, world.ids)
+    assert refused.value.code is ErrorCode.INVALID
+    for spec in (evolve(second, driver="nfs"), evolve(second, handle="4712"), CsiVolumeSpec("4711", DATA.driver)):
+        assert csi_volumes.create_csi_volume(world.store, spec, NOW, world.ids)
 
 
 @pytest.mark.parametrize(
