@@ -166,6 +166,9 @@ class SimCsiPlugins:
     def list_mount_points(self) -> Collection[str]:
         return frozenset(self._storage.mounted[self._machine])
 
+    async def is_mount_broken(self, paths: CsiMountPaths) -> bool:
+        return False
+
     async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
         mount_point = f"{paths.subpaths}/{subpath}"
         self._storage.mounted[self._machine].add(mount_point)

@@ -23,6 +23,8 @@ from swarm.ports.system import syscalls
 LOST_AND_FOUND = "lost+found"
 _SUBPATH_MODE = 0o755
 _DIGEST_LENGTH = 32
+_BROKEN_MOUNT_ERRORS = frozenset({errno.ENOTCONN, errno.ECONNABORTED, errno.ESTALE, errno.EIO})
+"""The errors of a FUSE mount whose process has exited, a stale NFS mount, and a file system that has shut down."""
 
 
 def bind_subpath(root: str, subpath: str, mounts_dir: str, may_create: bool) -> str:
@@ -95,6 +97,16 @@ def remove_mount_point(path: str) -> None:
     with suppress(OSError):  # if it is still mounted, the deletion fails with EBUSY
         syscalls.detach_mount(path)
     (os.rmdir if os.path.isdir(path) else os.unlink)(path)
+
+
+def is_broken_mount(path: str) -> bool:
+    """Return whether the file system at `path` has stopped working, and has to be mounted again."""
+    try:
+        os.statvfs(path)  # always reaches the process behind a FUSE mount, whereas `stat` may be answered from a cache
+        os.stat(path)
+    except OSError as error:
+        return error.errno in _BROKEN_MOUNT_ERRORS
+    return False
 
 
 def is_unused_directory(path: str) -> bool:

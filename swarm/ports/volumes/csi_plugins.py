@@ -21,7 +21,7 @@ from swarm.csi.errors import CsiCallError
 from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.storage.paths import MOUNTS, SOCKETS
-from swarm.ports.volumes.csi_directories import bind_subpath, remove_mount_point
+from swarm.ports.volumes.csi_directories import bind_subpath, is_broken_mount, remove_mount_point
 
 _SOCKET_SUFFIX = ".sock"
 _CONTROLLER_SOCKET_SUFFIX = ".controller.sock"
@@ -84,6 +84,10 @@ class CsiPlugins(Protocol):
 
     def list_mount_points(self) -> Collection[str]:
         """Return the mount points that are visible to this process."""
+        ...
+
+    async def is_mount_broken(self, paths: CsiMountPaths) -> bool:
+        """Return whether a published volume has stopped working, and has to be mounted again."""
         ...
 
     async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
@@ -161,6 +165,9 @@ class HostCsiPlugins:
     def list_mount_points(self) -> Collection[str]:
         lines = disk.read_bytes("/proc/self/mountinfo").splitlines()
         return frozenset([os.fsdecode(_unescape_mount_path(line.split(b" ")[4])) for line in lines])
+
+    async def is_mount_broken(self, paths: CsiMountPaths) -> bool:
+        return await threads.run_sync(is_broken_mount, paths.data, abandon_on_cancel=True)
 
     async def mount_subpath(self, paths: CsiMountPaths, subpath: str, may_create: bool) -> str:
         return await threads.run_sync(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, cast
@@ -11,9 +13,10 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
-from swarm.model.ids import NodeId, Slot
-from swarm.model.specs import CsiVolumeSpec
-from swarm.model.states import CsiClaimPhase, CsiVolumePhase
+from swarm.executors.base import Workload
+from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
+from swarm.model.states import CsiClaimPhase, CsiVolumePhase, MountType
 from swarm.model.volumes.csi import CsiClaim, CsiVolume, VolumeOwner
 from swarm.ports.volumes.csi_plugins import CsiMountPaths, HostCsiPlugins
 from swarm.wire.messages.csi_plugins import CsiAssignment, CsiAssignments, ReportVolumeReleased
@@ -79,6 +82,49 @@ async def test_leaving_node_unmounts_its_volumes_first(autojump_clock: Any) -> N
         await keeper.leave()
         assert not machine.here
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("error_number", [0, errno.EACCES, errno.ENOTCONN, errno.ESTALE])
+async def test_broken_mount_is_replaced_before_a_task_starts(
+    error_number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restarted task keeps its volume on the node, so nothing else would replace the mount of a dead FUSE process."""
+    calls = list[str]()
+
+    class Plugins(HostCsiPlugins):
+        def list_mount_points(self) -> Collection[str]:
+            return () if calls == ["Node/NodeUnpublishVolume"] else [paths.data]
+
+        async def call_plugin(
+            self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float
+        ) -> dict[str, Any]:
+            calls.extend([method] if method.endswith("Volume") else [])
+            return {"node_id": "w1", "max_volumes_per_node": 0, "capabilities": []}
+
+    class ConfirmingLeader(Leader):
+        async def ask_leader(self, to: str, request: object, *, timeout_s: float) -> str:
+            return ""
+
+    def query_file_system(path: str) -> None:
+        if error_number:
+            raise OSError(error_number, os.strerror(error_number))
+
+    plugins = Plugins(tmp_path)
+    paths = plugins.get_mount_paths("disk", DATA.handle)
+    plugins.create_directories(paths)
+    os.mkdir(paths.data)
+    monkeypatch.setattr(os, "statvfs", query_file_system)
+    mounter = CsiMounter(plugins, cast("Any", ConfirmingLeader()), lambda: None)
+    mounter.in_use = lambda: {("data", VolumeOwner("db", Slot(1)))}
+    container = ContainerSpec("app", mounts=(Mount("/data", "data", MountType.CLUSTER),))
+    spec = ServiceSpec("db", TaskSpec(container))
+    workload = Workload(TaskId("t1"), ServiceId("s1"), RevisionNumber(1), Slot(1), CLAIM.node_id, "w1", spec)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(mounter.run)
+        await mounter.mount_volumes(workload)
+        nursery.cancel_scope.cancel()
+    is_broken = error_number in (errno.ENOTCONN, errno.ESTALE)
+    assert calls == (["Node/NodeUnpublishVolume", "Node/NodePublishVolume"] if is_broken else [])
 
 
 @pytest.mark.parametrize("handle", ["..", "/disks" * 40], ids=["dots", "long"])

@@ -204,6 +204,10 @@ class CsiMounter:
         try:
             paths = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
             async with self._locks[paths.directory]:
+                # The volume stays on the node while its task restarts, so a dead mount would fail every replacement.
+                if paths.data in self._drivers.list_mount_points() and await self._drivers.is_mount_broken(paths):
+                    log.warning("the mount of volume %s has stopped working; mounting it again", task.volume.id)
+                    await unmount(self._drivers, paths)
                 if paths.data not in self._drivers.list_mount_points():
                     await mount(self._drivers, task, paths)
         except CsiCallError as error:
