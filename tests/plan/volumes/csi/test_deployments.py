@@ -282,6 +282,8 @@ def test_restart_does_not_unmount_or_detach_the_volume(spec: ServiceSpec) -> Non
     world = make_running_world(spec, "w1")
     for _ in range(3):
         world.report(world.running("db")[0].id, TaskState.FAILED, error="crashed")
+        # On a real leader, this planner may run before the orchestrator has created the replacement.
+        assert list_remaining_changes(world, [CsiVolumesPlanner()]) == []
         world.pass_time(60)
     assert world.where() == ["w1"] and not world.calls and not world.releases
 
