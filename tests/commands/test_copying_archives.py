@@ -144,7 +144,8 @@ BROKEN = {
     "middle of a file": make_archive([(b"Z", "unknown", "")], size=str(1 << 60)),
     "null": make_archive(FILE, path="a\0b"),
     "damaged at 'f'": make_archive(FILE, mtime="inf"),
-    "negative size": make_archive(FILE, size="-512"),
+    "negative size|damaged or incomplete": make_archive(FILE, size="-512"),  # newer Pythons reject the header
+    "incomplete at byte 512": make_archive([(SYMTYPE, "l", ".")])[:512] + b"x" * 1024,
     "invalid header": make_archive(FILE, **{"GNU.sparse.map": "x"}),
     "header of more than": make_archive(FILE, comment="x" * (2 << 20)),
 }
@@ -156,6 +157,11 @@ def test_broken_archive_is_refused_and_existing_file_is_kept(message: str, tmp_p
     with pytest.raises(tarfile.TarError, match=message):
         unpack_bytes(BROKEN[message], tmp_path)
     assert (tmp_path / "f").read_text() == "old" and set(os.listdir(tmp_path)) <= {"f", "l"}
+
+
+def test_archive_that_stops_between_members_is_an_error(tmp_path: Path) -> None:
+    with pytest.raises(tarfile.TarError, match="incomplete"):
+        unpack_bytes(make_archive([(DIRTYPE, "d", ""), *FILE])[:512], tmp_path)
 
 
 def test_sparse_file_is_unpacked(tmp_path: Path) -> None:

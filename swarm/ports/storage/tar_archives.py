@@ -26,7 +26,7 @@ import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import IO, cast
+from typing import IO, Self, cast
 
 from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, shorten_path
 
@@ -39,6 +39,7 @@ exactly.
 """
 SYMLINKS_FOLLOWED_MAX = 40
 """The maximum number of symbolic links that Linux follows in one path."""
+TRUNCATED_MESSAGE = "the archive is incomplete: it stops before its end marker"
 _READ_CHUNK_BYTES = 256 << 10
 PathComponents = tuple[str, ...]
 
@@ -85,7 +86,7 @@ def add_to_archive(
 def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
     """Open an untrusted archive for sequential reading. Raises `TarError`."""
     with translate_header_errors():
-        return tarfile.open(fileobj=source, mode="r|", tarinfo=SizeLimitedTarInfo)
+        return tarfile.open(fileobj=source, mode="r|", tarinfo=StrictTarInfo)
 
 
 def extract_archive(
@@ -441,3 +442,22 @@ class SizeLimitedTarInfo(tarfile.TarInfo):
         if self.type in self._EXTENDED_TYPES and not 0 <= self.size <= HEADER_BYTES_MAX:
             raise tarfile.ReadError(f"the archive has a header of more than {HEADER_BYTES_MAX} bytes")
         return cast(tarfile.TarInfo, super()._proc_member(archive))  # type: ignore[misc]  # typeshed omits the hook
+
+
+class StrictTarInfo(SizeLimitedTarInfo):
+    """A `TarInfo` for which only a block of zeros ends the archive. `tarfile` would also stop, without an error, at a
+    missing or damaged header.
+    """
+
+    @classmethod
+    def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
+        try:
+            return super().fromtarfile(archive)
+        except tarfile.EOFHeaderError:  # type: ignore[attr-defined]  # typeshed omits the subclasses of HeaderError
+            raise
+        except tarfile.HeaderError as error:
+            is_short = isinstance(error, tarfile.EmptyHeaderError | tarfile.TruncatedHeaderError)  # type: ignore[attr-defined]  # as above
+            if not archive.offset:
+                raise tarfile.ReadError("the input is not a tar archive, or is cut off in its first header") from None
+            text = TRUNCATED_MESSAGE if is_short else f"the archive is damaged or incomplete at byte {archive.offset}"
+            raise tarfile.ReadError(text) from None

@@ -21,7 +21,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import IO, Any, Self, cast
+from typing import IO, Any, cast
 
 from attrs import astuple, frozen
 
@@ -40,7 +40,6 @@ _READ_BYTES = 64 << 10
 _ZEROS = bytes(_READ_BYTES)
 _GZIP_MAGIC = b"\x1f\x8b"
 _UNSUPPORTED_MAGICS = {b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ\0": "xz", b"BZh91AY&SY": "bzip2", b"PK\x03\x04": "zip"}
-_TRUNCATED_MESSAGE = "the archive is incomplete: it stops before its end marker"
 
 
 @frozen
@@ -79,7 +78,7 @@ def unpack_archive(
                 fileobj=cast(IO[bytes], source),
                 mode="r|",
                 bufsize=_READ_BYTES,
-                tarinfo=_StrictTarInfo,
+                tarinfo=tar_archives.StrictTarInfo,
                 encoding="utf-8",
             )
         with (
@@ -151,23 +150,6 @@ class _HeaderLimiter:
         return self._read(size)
 
 
-class _StrictTarInfo(tar_archives.SizeLimitedTarInfo):
-    """A `TarInfo` for which only a block of zeros ends the archive."""
-
-    @classmethod
-    def fromtarfile(cls, archive: tarfile.TarFile) -> Self:
-        try:
-            return super().fromtarfile(archive)
-        except tarfile.EOFHeaderError:  # type: ignore[attr-defined]  # typeshed omits the subclasses of HeaderError
-            raise
-        except tarfile.HeaderError as error:
-            is_short = isinstance(error, tarfile.EmptyHeaderError | tarfile.TruncatedHeaderError)  # type: ignore[attr-defined]  # as above
-            if not archive.offset:
-                raise tarfile.ReadError("the input is not a tar archive, or is cut off in its first header") from None
-            text = _TRUNCATED_MESSAGE if is_short else f"the archive is damaged or incomplete at byte {archive.offset}"
-            raise tarfile.ReadError(text) from None
-
-
 def _list_limited_members(archive: tarfile.TarFile, source: _HeaderLimiter) -> Iterator[tarfile.TarInfo]:
     """Yield the members, with the archive positioned at each member's content. Raises `TarError` if there are none."""
     assert archive.fileobj is not None, "the archive must be open"
@@ -201,7 +183,7 @@ def _check_end(archive: tarfile.TarFile) -> None:
             raise tarfile.ReadError("the archive is damaged: it has data after its end marker")
         size_bytes += len(data)
     if size_bytes < tarfile.BLOCKSIZE:
-        raise tarfile.ReadError(_TRUNCATED_MESSAGE)
+        raise tarfile.ReadError(tar_archives.TRUNCATED_MESSAGE)
 
 
 @frozen
