@@ -125,7 +125,11 @@ def is_locally_built(name: str, description: Mapping[str, Any]) -> bool | None:
         # Engine 29.2 or later with the containerd store. `Pull` also lists the repositories that were pushed to.
         sources = {_get_repository(str(source.get("Repository"))) for source in identity.get("Pull") or ()}
         # containerd records a registry without its port.
-        return bool(identity.get("Build")) or _get_repository(_REGISTRY_PORT_PATTERN.sub("", repository)) not in sources
+        if identity.get("Build") or _get_repository(_REGISTRY_PORT_PATTERN.sub("", repository)) not in sources:
+            return True
+        # BuildKit also lists the name of a local image that it has used in `FROM`, as if it had pulled it. That must
+        # not hand the name to a stranger on Docker Hub. A registry that the name spells out is the user's own choice.
+        return False if get_registry_host(repository) else None
     references = [str(item) for item in description.get("RepoDigests") or () if _get_repository(item) == repository]
     if not references:
         return True

@@ -137,13 +137,15 @@ def test_one_image_has_one_familiar_name(image: str, name: str) -> None:
     [
         ("shop/api", ["127.0.0.1/images"], True),  # loaded and then shared, or fetched from another node
         ("shop/api:2", ["docker.io/library/nginx"], True),  # renamed with `docker tag`
-        ("shop/api", ["127.0.0.1/images", "docker.io/shop/api"], False),
-        ("nginx:1.27", ["docker.io/library/nginx"], False),
+        ("shop/api", ["127.0.0.1/images", "docker.io/shop/api"], None),  # pulled, or the base of a build
+        ("nginx:1.27", ["docker.io/library/nginx"], None),
         ("localhost:5000/api:2", ["localhost/api"], False),
         ("registry:5000/api", ["docker.io/registry/api"], False),  # without its port, the host looks like a user name
     ],
 )
-def test_identity_counts_only_the_repository_of_the_name(name: str, pulled_from: list[str], expected: bool) -> None:
+def test_identity_counts_only_the_repository_of_the_name(
+    name: str, pulled_from: list[str], expected: bool | None
+) -> None:
     identity = {"Pull": [{"Repository": repository} for repository in pulled_from]}
     description = {"Id": f"sha256:{HEX}", "RepoDigests": [f"{name}@sha256:{HEX}"], "Identity": identity}
     assert is_locally_built(name, description) is expected

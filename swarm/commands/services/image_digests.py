@@ -254,12 +254,17 @@ def _is_local_build(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registr
 
 
 def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
-    """Return True if a local image of unknown origin is the same as the image in the registry. Exit with an error if
-    the registry has a different image with that name.
+    """Return True if a local image of unknown origin is the registry's image of that name, or an earlier version of it.
+    Exit with an error if the registry has an unrelated image with that name.
     """
     runtime = get_container(pin_registry_digest(spec, unresponsive_registries, on_note=lambda _: None))
     digest = runtime.image.partition("@")[2]
-    if digest and digest not in origin.digests:
+
+    def is_in_repository(local_digest: str) -> bool:
+        pinned = evolve(runtime, image=f"{format_image_name(runtime.image)}@{local_digest}")
+        return _inspect_registry_image(pinned, unresponsive_registries, None, on_error=lambda _: None) is not None
+
+    if digest and digest not in origin.digests and not any(map(is_in_repository, dict.fromkeys(origin.digests))):
         exit_with_error(
             f"image {format_image_name(runtime.image)} is on this machine, and its registry has a different image "
             "with that name",

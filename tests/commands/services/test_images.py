@@ -64,6 +64,7 @@ class Node(Context):
 
 
 HERE, REGISTRY = "sha256:" + "a" * 64, "sha256:" + "b" * 64
+EARLIER = "sha256:" + "c" * 64
 
 
 @pytest.mark.parametrize(
@@ -75,6 +76,7 @@ HERE, REGISTRY = "sha256:" + "a" * 64, "sha256:" + "b" * 64
         (ImageOrigin(False, (REGISTRY,)), REGISTRY, "here", HERE),
         (None, REGISTRY, "", REGISTRY),
         (ImageOrigin(None, (REGISTRY,)), REGISTRY, "", REGISTRY),
+        (ImageOrigin(None, (EARLIER,)), REGISTRY, "", REGISTRY),  # pulled before the registry's tag moved
         (ImageOrigin(None, (HERE,)), "", "", HERE),
         (ImageOrigin(None, (HERE,)), REGISTRY, "", "a different image with that name"),
         (ImageOrigin(None, (HERE,)), REGISTRY, "here", HERE),
@@ -91,7 +93,7 @@ def test_image_name_resolves_to_local_build_before_registry(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     def resolve_in_registry(image: str, *_: object) -> ImagePlatforms:
-        if not in_registry:
+        if not in_registry or image.endswith(HERE):
             raise ExecutorError("not found")
         return ImagePlatforms(in_registry)
 
