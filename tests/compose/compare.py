@@ -41,8 +41,13 @@ NUMBERS = Difference(
     "`1.10`, `022` and `True` without quotes stay so, with a warning. Docker Compose makes `1.1`, `18` and `true` of them"
 )
 LINKS = Difference("`links` set the start order, but a service does not restart with a linked one. There is a warning")
+OPERATORS = Difference(
+    "`&&`, `;`, `|` or `>` without quotes in a `command` reach the program as text, with a warning. Docker Compose cuts "
+    "the command there"
+)
 DIFFERENCES = (
     NUMBERS,
+    OPERATORS,
     LINKS,
     Difference("An unknown YAML tag, such as `!vault`, is refused, not ignored", ours="the tag .* is not supported"),
     Difference(
@@ -120,6 +125,10 @@ def compare_stacks(ours: Stack, theirs: Stack) -> tuple[str, Difference | None]:
 def _find_warned_difference(path: str, mine: object, theirs: object, warnings: str) -> Difference | None:
     if path.endswith(".is_followed") and theirs is True and "sets the start order only" in warnings:
         return LINKS
+    # Docker Compose's command is a prefix of swarm's: only the length and the extra arguments differ.
+    is_cut = re.search(r"\.(args|command)(\[\d+\])?\Z", path) and (theirs is None or isinstance(theirs, int))
+    if is_cut and "the command is not run by a shell" in warnings:
+        return OPERATORS
     return NUMBERS if _is_number(mine, theirs) and "Docker Compose would convert it" in warnings else None
 
 
