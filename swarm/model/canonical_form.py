@@ -362,6 +362,8 @@ def _canonicalize_ulimit(text: str) -> str:
 
 
 def _canonicalize_device(text: str) -> str:
+    if not text.startswith("/"):  # a CDI name, whose colon does not introduce permissions
+        return text
     path, colon, permissions = text.rpartition(":")
     return f"{path}{colon}{''.join(sorted(set(permissions)))}" if colon else text
 

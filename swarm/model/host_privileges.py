@@ -10,6 +10,8 @@ from types import MappingProxyType
 
 from swarm.model.access.privileges import Privilege
 from swarm.model.access.table import find_privileges
+from swarm.model.gpus import CDI_DRIVER, is_cdi_name, list_device_ids
+from swarm.model.gpus import GPU_RESOURCE_KIND as GPU_RESOURCE_KIND
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.text.quote import quote_input
 
@@ -26,8 +28,6 @@ REFUSABLE_PRIVILEGES: Mapping[str, str] = MappingProxyType(
     }
 )
 """The host privileges that a node can refuse, each with a description for users."""
-GPU_RESOURCE_KIND = "gpu"
-"""The generic resource kind under which nodes advertise the GPUs that they detect."""
 _REPORTED_DEVICE_PREFIXES = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
 """The path prefixes of the devices that nodes list in their description."""
 
@@ -70,10 +70,12 @@ def is_reported_device(path: str) -> bool:
 
 
 def list_required_devices(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return the devices that the service's tasks need. Only the types of device that nodes list in their description
-    are included.
+    """Return the paths and CDI names of the devices that the service's tasks need. Only the types of device that nodes
+    list in their description are included.
     """
     container = spec.task.runtime
-    if type(container) is not ContainerSpec or not container.devices:
+    if type(container) is not ContainerSpec or not (container.devices or container.isolation.gpu_driver):
         return ()
-    return tuple(sorted({path for text in container.devices if is_reported_device(path := text.partition(":")[0])}))
+    paths = {path for text in container.devices if is_reported_device(path := text.partition(":")[0])}
+    gpus = list_device_ids(container.isolation) if container.isolation.gpu_driver == CDI_DRIVER else ()
+    return tuple(sorted({*paths, *filter(is_cdi_name, container.devices), *gpus}))

@@ -16,6 +16,7 @@ from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificat
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.cron.crontab import has_seconds_or_interval
 from swarm.model.failures import TaskFailure
+from swarm.model.gpus import NVIDIA, is_cdi_name
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import (
@@ -163,6 +164,10 @@ older leader would assign them such tasks. See `FileTable.compute_template_versi
 """
 IMAGE_PLATFORMS_VERSION = 12
 """The version that added the platforms of a registry's image to a service's spec. Only managers need to support it."""
+GPU_VENDORS_VERSION = 12
+"""The version that added the vendors and capabilities of GPUs, and CDI devices. An older node can still run a task that
+only asks for NVIDIA, because the leader chooses its GPUs.
+"""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -179,6 +184,8 @@ def compute_task_version(task: TaskSpec) -> int:
         mount.type is MountType.CLUSTER and mount.subpath for mount in runtime.mounts
     ):
         return CSI_DIRECTORIES_VERSION
+    if type(runtime) is ContainerSpec and _uses_newer_device_feature(runtime):
+        return GPU_VENDORS_VERSION
     if type(runtime) is ContainerSpec and runtime.isolation != _DEFAULT_ISOLATION:
         return ISOLATION_VERSION
     if type(runtime) is ContainerSpec and any(map(_uses_newer_volume_feature, runtime.mounts)):
@@ -210,6 +217,15 @@ def _uses_newer_volume_feature(mount: Mount) -> bool:
     return is_new or bool(mount.subpath)
 
 
+def _uses_newer_device_feature(container: ContainerSpec) -> bool:
+    isolation = container.isolation
+    return (
+        isolation.gpu_driver not in ("", NVIDIA)
+        or bool(isolation.gpu_capabilities)
+        or any(map(is_cdi_name, container.devices))
+    )
+
+
 def _uses_newer_bind_option(mount: Mount) -> bool:
     return BIND_NONRECURSIVE in mount.options or BIND_CREATE_SOURCE in mount.options
 
@@ -231,6 +247,8 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
     version = compute_spec_version(spec)
+    if type(spec.task.runtime) is ContainerSpec and spec.task.runtime.isolation.gpu_driver:
+        return max(version, GPU_VENDORS_VERSION)
     if spec.schedule and has_seconds_or_interval(spec.schedule.times):
         return max(version, CRON_INTERVALS_VERSION)
     if spec.routes:

@@ -145,7 +145,7 @@ def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool)
             budget -= 1
             source = task.node_id
             placement.apply_move(
-                task, target, build_placement_demand(service.spec, view.networks, view.images, view.files)
+                task, target, build_placement_demand(service.spec, view.networks, view.images, view.files, view.gpus)
             )
             name = f"{service.spec.name}.{task.slot}"
             yield TaskMove(
@@ -171,7 +171,7 @@ def _find_next_move(
 ) -> tuple[Task, NodeId, str] | None:
     """Return the move that reduces the largest imbalance as (task, target node, reason), or None if no move helps."""
     view, spec = placement.view, service.spec
-    demand = build_placement_demand(spec, view.networks, view.images, view.files)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
     counts = placement.count_tasks_by_node(service.id)
     paths = {id: get_preference_path(spec.task.placement.preferences, node) for id, node in placement.nodes.items()}
     branches: Counter[PreferencePath] = Counter()

@@ -229,6 +229,8 @@ VALUES: dict[str, tuple[Any, ...]] = {
     "Isolation.uts": ("host",),
     "Isolation.runtime": ("runsc", "nvidia", "sysbox-runc"),
     "Isolation.gpus": ("all", "1", "device=0"),
+    "Isolation.gpu_driver": ("nvidia", "intel"),
+    "Isolation.gpu_capabilities": ("video",),
     "Isolation.network_of": (
         "none",
         "container:blog_web.1",

@@ -170,6 +170,9 @@ def fill_missing_fields(current: NodeDescription, previous: NodeDescription) -> 
         platform=previous.platform if current.platform == Platform() else current.platform,
         resources=resources,
         engine_version=current.engine_version or previous.engine_version,
+        gpus=current.gpus or previous.gpus,
+        gpu_vendors=current.gpu_vendors or previous.gpu_vendors,
+        cdi_devices=current.cdi_devices or previous.cdi_devices,
         engine_labels={**previous.engine_labels, **current.engine_labels},
         guests=current.guests if "docker" in current.executors else previous.guests,
     )

@@ -353,7 +353,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "target source type read_only driver labels tmpfs_size_bytes tmpfs_mode options subpath",
         driver_options=_filter_volume_options,
     ),
-    specs.Isolation: _build_field_rules("privileged ipc userns cgroupns uts runtime gpus network_of"),
+    specs.Isolation: _build_field_rules(
+        "privileged ipc userns cgroupns uts runtime gpus network_of gpu_driver gpu_capabilities"
+    ),
     specs.GenericSpec: _build_field_rules("kind payload"),
     specs.ResourceRequirements: _build_field_rules("limits reservations pids_limit swap_bytes"),
     specs.Resources: _build_field_rules("nano_cpus memory_bytes generic"),
@@ -474,8 +476,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.NodeDescription: _build_field_rules(
         "hostname platform resources executors engine_version engine_labels plugins certificate_issuer version silent "
         "tunnel_keys refused_ports closed_ports lacks images images_port refuses devices drivers guests swarm_version "
-        "low_disks proxy_error refused_certificates has_outdated_proxy"
+        "low_disks proxy_error refused_certificates has_outdated_proxy gpus gpu_vendors cdi_devices"
     ),
+    specs.Gpu: _build_field_rules("name vendor files groups"),
     specs.DiskSpace: _build_field_rules("path size_bytes free_bytes inodes free_inodes"),
     specs.TunnelKey: _build_field_rules("generation public"),
     specs.HostedImage: _build_field_rules("digest name size_bytes platform names"),

@@ -115,7 +115,8 @@ def _build_fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
     yield "CPUs", f"{resources.nano_cpus / 1e9:g}" if resources.nano_cpus else ""
     yield "Memory", output.format_size(resources.memory_bytes) if resources.memory_bytes else ""
     yield "Resources", ", ".join(f"{generic.kind}={generic.amount}" for generic in resources.generic)
-    yield "Devices", ", ".join(description.devices)
+    yield "GPUs", ", ".join(f"{gpu.name} ({gpu.vendor})" for gpu in description.gpus)
+    yield "Devices", ", ".join((*description.devices, *description.cdi_devices))
     yield "Refuses", ", ".join(sorted({*node.spec.refuses, *description.refuses}))
     yield "Runs", ", ".join(description.executors)
     yield (

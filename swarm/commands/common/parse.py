@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from types import MappingProxyType
 
+from swarm.model.gpus import is_cdi_name
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -317,18 +318,25 @@ def parse_security_option(text: str, read_profile: Callable[[str], str] = _rejec
 
 
 def parse_device(text: str) -> str:
-    """Parse `PATH[:PATH_IN_CONTAINER][:PERMISSIONS]` into the canonical form used in specs."""
+    """Parse `PATH[:PATH_IN_CONTAINER][:PERMISSIONS]` or a CDI name into the canonical form used in specs."""
+    if is_cdi_name(text):
+        return text
     source, *rest = text.split(":")
     permissions = rest.pop() if rest and not rest[-1].startswith("/") else "rwm"
     target = rest.pop() if rest else source
     if rest or not source.startswith("/") or not permissions or set(permissions) - set("rwm"):
-        raise ValueError(f"{text!r} is not a device: write PATH[:PATH_IN_CONTAINER][:rwm], as in /dev/ttyUSB0")
+        raise ValueError(
+            f"{text!r} is not a device: write PATH[:PATH_IN_CONTAINER][:rwm], as in /dev/ttyUSB0, "
+            "or a CDI name, as in nvidia.com/gpu=all"
+        )
     return f"{source}:{target}:{permissions}"
 
 
 def get_device_target(device: str) -> str:
-    """Return a device's path in the container. A later device replaces an earlier one with the same path."""
-    return device.split(":")[1]
+    """Return a device's path in the container. A later device replaces an earlier one with the same path.
+    A CDI device is identified by its name.
+    """
+    return device if is_cdi_name(device) else device.split(":")[1]
 
 
 def get_security_option_key(option: str) -> str:

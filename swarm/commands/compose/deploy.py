@@ -70,32 +70,6 @@ def parse_resources(fields: ComposeSection, resources: ComposeSection) -> Resour
     )
 
 
-_DEVICES_SECTION = f"{RESOURCES_SECTION}.reservations.devices[]"
-
-
-def parse_gpus(fields: ComposeSection) -> str:
-    """Parse a service's GPU request into the format that `Isolation` uses."""
-    if isinstance(fields["gpus"].value, list):
-        return next((gpus for item in fields["gpus"].items() if (gpus := _parse_gpu_request(item))), "")
-    element: ComposeValue | None = fields["deploy"]  # `parse_resources` validates the keys along this path.
-    for key in ("resources", "reservations", "devices"):
-        element = element.entries().get(key) if element is not None and isinstance(element.value, dict) else None
-    reserved = (gpus for item in (element.items() if element is not None else ()) if (gpus := _parse_gpu_request(item)))
-    return next(reserved, "") or fields["gpus"].text()
-
-
-def _parse_gpu_request(item: ComposeValue) -> str:
-    device = item.fields(_DEVICES_SECTION)
-    if "gpu" not in device["capabilities"].read_texts():
-        item.refuse(
-            "only devices with the capability gpu can be reserved; list other devices under the service's devices key"
-        )
-        return ""
-    ids = device["device_ids"].read_texts()
-    count = device["count"].text()
-    return f"device={','.join(ids)}" if ids else "all" if count in ("", "-1") else count
-
-
 def _parse_cpu_reservation(element: ComposeValue) -> int:
     nano_cpus = element.read_quantity(parse.parse_cpus, 0)
     if 0 < nano_cpus < NANO_CPUS_MIN:

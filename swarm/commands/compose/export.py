@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 
 from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
+from swarm.commands.compose.gpus import export_gpu_request
 from swarm.commands.compose.routes import ROUTES_KEY, export_route
 from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.model.backups.policy import BackupPolicy
@@ -347,6 +348,8 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
             mode = {"mode": "global-job"}
     restart = task.restart
     limits = {**_export_resources(task.resources.limits), "pids": task.resources.pids_limit or None}
+    gpus = export_gpu_request(task.runtime.isolation) if isinstance(task.runtime, ContainerSpec) else []
+    reservations = {**_export_resources(task.resources.reservations), "devices": gpus}
     return _drop_empty(
         {
             **mode,
@@ -359,9 +362,7 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
                     "max_replicas_per_node": placement.max_replicas or None,
                 }
             ),
-            "resources": _drop_empty(
-                {"limits": _drop_empty(limits), "reservations": _export_resources(task.resources.reservations)}
-            ),
+            "resources": _drop_empty({"limits": _drop_empty(limits), "reservations": _drop_empty(reservations)}),
             "restart_policy": _drop_empty(
                 {
                     "condition": str(restart.condition),

@@ -117,7 +117,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             dns_search="the search domains apply to names without a dot",
             dns_opt="",
             pid="`host`",
-            devices="the devices must exist on each node that may run a task",
+            devices="paths or CDI names; see [devices](gpus.md#cdi-devices) for where tasks run",
             oom_score_adj="",
             privileged="",
             ipc="`host`, `private`, `shareable` or `none`",
@@ -125,7 +125,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             userns_mode="`host`",
             cgroup="`host` or `private`",
             runtime="the runtime must exist on each engine that may run a task",
-            gpus="`all`, or the number of GPUs that each task reserves",
+            gpus="`all`, the number of [GPUs](gpus.md) that each task reserves, or a list of device requests",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
                 "x-routes": "the [hosts](#routes) under which the service is served over HTTPS",
@@ -210,11 +210,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.deploy.resources": _mark_supported("limits reservations"),
     "services.NAME.deploy.resources.limits": _mark_supported("cpus memory pids"),
     "services.NAME.deploy.resources.reservations": _mark_supported(
-        "cpus memory generic_resources", devices="GPUs, which each task reserves"
+        "cpus memory generic_resources", devices="[GPUs](gpus.md) and CDI devices"
     ),
     "services.NAME.deploy.resources.reservations.devices[]": {
-        **_mark_supported("capabilities count device_ids"),
-        **_mark_keys(SupportLevel.IGNORED, driver="the engine selects the driver"),
+        **_mark_supported(
+            "count device_ids",
+            driver="`nvidia`, `amd`, `intel`, `other` or `cdi`",
+            capabilities="`gpu`, and NVIDIA's, such as `compute` and `video`",
+        ),
         **_mark_rejected("options", _UNAVAILABLE_NOTE),
     },
     "services.NAME.deploy.resources.reservations.generic_resources[]": _mark_supported("discrete_resource_spec"),

@@ -10,8 +10,10 @@ from attrs import evolve
 
 from swarm.commands.common import parse
 from swarm.commands.common.autoscale import clamp_replicas
+from swarm.commands.common.gpus import replace_gpu_request
 from swarm.commands.compose import attachments, cron, deploy, network_mode, order, routes, scaling
 from swarm.commands.compose.blame import find_error_cause
+from swarm.commands.compose.gpus import parse_device_requests
 from swarm.commands.compose.scope import ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
 from swarm.commands.compose.source.text import SourceText, Value
@@ -19,6 +21,7 @@ from swarm.commands.compose.source.variables import NOT_UTF8_MESSAGE, is_valid_u
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue, parse_integer
 from swarm.executors import template
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
+from swarm.model.gpus import is_cdi_name
 from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
@@ -120,6 +123,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
 
 # --- the container -------------------------------------------------------------------------------------------------
 def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> ContainerSpec:
+    requests = parse_device_requests(fields)
     return ContainerSpec(
         image=_parse_image(fields, key, scope),
         command=_parse_command(fields["entrypoint"])
@@ -152,14 +156,14 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
         init=fields["init"].read_bool() if "init" in fields else None,
         hosts=_parse_extra_hosts(fields["extra_hosts"]),
         cap_add=fields["cap_add"].read_texts(),
-        devices=tuple([_parse_device(item) for item in fields["devices"].items()]),
+        devices=(*map(_parse_device, fields["devices"].items()), *requests.cdi_names),
         cap_drop=fields["cap_drop"].read_texts(),
         security_opt=_parse_security_options(fields["security_opt"], scope),
         sysctls=fields["sysctls"].read_mapping(),
         ulimits=_parse_ulimits(fields["ulimits"]),
         health=_parse_healthcheck(fields["healthcheck"]),
         oom_score_adj=fields["oom_score_adj"].number(),
-        isolation=_parse_isolation(fields),
+        isolation=replace_gpu_request(_parse_isolation(fields), requests.gpus),
     )
 
 
@@ -171,7 +175,6 @@ def _parse_isolation(fields: ComposeSection) -> Isolation:
         cgroupns=fields["cgroup"].text(),
         uts=fields["uts"].text(),
         runtime=fields["runtime"].text(),
-        gpus=deploy.parse_gpus(fields),
     )
 
 
@@ -320,7 +323,9 @@ def _parse_device(item: ComposeValue) -> str:
     if isinstance(item.value, dict):
         fields = item.fields(f"{_SERVICE_SECTION}.devices[]")
         parts = (fields["source"].text(), fields["target"].text(), fields["permissions"].text())
-        item = item.derive(":".join(filter(None, parts)))
+        # `docker compose config` writes a CDI name as both the source and the target.
+        is_cdi = is_cdi_name(parts[0]) and parts[1] in ("", parts[0])
+        item = item.derive(parts[0] if is_cdi else ":".join(filter(None, parts)))
     return item.read(parse.parse_device, "")
 
 

@@ -17,6 +17,7 @@ from swarm.commands.services.network_uses import format_networks
 from swarm.commands.services.scaling import build_scaling_fields
 from swarm.commands.services.secret_uses import format_file_references
 from swarm.commands.tables import format_ports
+from swarm.model.gpus import format_gpu_request
 from swarm.model.ingress.syntax import format_route
 from swarm.model.specs import (
     STOP_GRACE_S,
@@ -117,10 +118,12 @@ def _build_container_fields(runtime: ContainerSpec, networks: str) -> Iterable[t
         "sees the node's processes": runtime.pid is PidMode.HOST,
         f"OOM score {runtime.oom_score_adj:+}": runtime.oom_score_adj != 0,
         "privileged": runtime.isolation.privileged,
+        f"gpus={format_gpu_request(runtime.isolation)}": bool(runtime.isolation.gpus),
         **{
             f"{name}={value}": True
             for name, value in asdict(runtime.isolation).items()
-            if value and name not in ("privileged", "network_of")  # `network_of` is shown with the networks.
+            # `network_of` is shown with the networks.
+            if value and name not in ("privileged", "network_of", "gpus", "gpu_driver", "gpu_capabilities")
         },
     }
     yield "Container", ", ".join(name for name, is_on in switches.items() if is_on)

@@ -303,14 +303,20 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ServiceFlag("--uts", FlagValueKind.TEXT, "UTS namespace to use: host shares the node's hostname"),
         ServiceFlag("--runtime", FlagValueKind.TEXT, "Runtime to use for the container, such as runsc"),
         ServiceFlag("--shm-size", FlagValueKind.TEXT, "Size of /dev/shm, such as 1g (default: the engine's, 64m)"),
-        ServiceFlag("--gpus", FlagValueKind.TEXT, "GPUs to add to the container: all, a number, or device=ID,ID"),
+        ServiceFlag(
+            "--gpus",
+            FlagValueKind.TEXT,
+            "GPUs to add: all, a number, or device=ID,ID, then optionally ,driver=VENDOR and ,capabilities=NAME,NAME",
+        ),
         ServiceFlag("--tty", FlagValueKind.SWITCH, "Allocate a pseudo-TTY", short="-t"),
         ServiceFlag("--read-only", FlagValueKind.SWITCH, "Mount the container's root filesystem as read only"),
         ServiceFlag("--init", FlagValueKind.SWITCH, "Run an init process in each container"),
         ServiceFlag("--cap-add", FlagValueKind.MANY, "Add a Linux capability (repeatable)"),
         ServiceFlag("--cap-drop", FlagValueKind.MANY, "Drop a Linux capability (repeatable)"),
         *_make_list_flags("--security-opt", "Security option: no-new-privileges, apparmor=, seccomp=, label="),
-        *_make_list_flags("--device", "Host device to add to the container, PATH[:PATH_IN_CONTAINER][:rwm]"),
+        *_make_list_flags(
+            "--device", "Host device to add to the container, PATH[:PATH_IN_CONTAINER][:rwm] or a CDI name"
+        ),
         *_make_list_flags("--sysctl", "Sysctl option, NAME=VALUE"),
         *_make_list_flags("--ulimit", "Ulimit option, NAME=SOFT[:HARD]"),
         ServiceFlag(

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve, fields
 
 from swarm.commands.common import parse
+from swarm.commands.common.gpus import parse_gpu_request, replace_gpu_request
 from swarm.commands.services.after import apply_after_flags
 from swarm.commands.services.cron import apply_schedule_flags, parse_time_limit_s
 from swarm.commands.services.flag_values import (
@@ -57,12 +58,13 @@ from swarm.model.specs import (
 )
 from swarm.model.states import EndpointMode, FailureAction, PidMode, RestartCondition, UpdateOrder
 
-ISOLATION_KEYS = tuple([field.name for field in fields(Isolation)])
+ISOLATION_KEYS = tuple([field.name for field in fields(Isolation) if not field.name.startswith("gpu")])
+"""The flags that set the `Isolation` field of the same name. `--gpus` is not among them, because it sets several."""
 CONTAINER_ONLY_KEYS = (
     "entrypoint", "group", "hostname", "container_label", "mount", "network", "host", "tty", "read_only", "init",
     "cap_add", "cap_drop", "security_opt", "sysctl", "ulimit", "registry_auth", "with_registry_auth", "log_driver",
     "log_opt", "no_resolve_image", "image_from", "dns", "dns_search", "dns_option", "pid", "endpoint_mode",
-    "device", "oom_score_adj", "shm_size", *ISOLATION_KEYS,
+    "device", "oom_score_adj", "shm_size", "gpus", *ISOLATION_KEYS,
 )  # fmt: skip
 
 _NON_GENERIC_KEYS = (
@@ -300,7 +302,10 @@ def _apply_container_flags(container: ContainerSpec, flags: Flags) -> ContainerS
             "registry_auth", "" if flags.get("with_registry_auth") is False else container.registry_auth
         ),
         oom_score_adj=flags.get("oom_score_adj", container.oom_score_adj),
-        isolation=evolve(container.isolation, **{name: flags[name] for name in ISOLATION_KEYS if name in flags}),
+        isolation=replace_gpu_request(
+            evolve(container.isolation, **{name: flags[name] for name in ISOLATION_KEYS if name in flags}),
+            apply_value_flag(flags, "gpus", parse_gpu_request, container.isolation),
+        ),
     )
 
 

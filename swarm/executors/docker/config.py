@@ -10,8 +10,9 @@ import math
 from typing import TypeAlias
 
 from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.docker.gpus import DeviceRequest, plan_device_access
 from swarm.model.canonical_form import parse_host_entries, parse_ulimit
-from swarm.model.host_privileges import GPU_RESOURCE_KIND
+from swarm.model.gpus import is_cdi_name
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -208,23 +209,21 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
         host["Init"] = spec.init
     if spec.pid is PidMode.HOST:
         host["PidMode"] = "host"
-    gpus = next((resource.items for resource in workload.generic if resource.kind == GPU_RESOURCE_KIND), ())
-    host |= _build_isolation_config(spec.isolation, gpus)
+    host |= _build_isolation_config(spec.isolation)
+    access = plan_device_access(workload, spec)
     not_tmpfs = [
         mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _needs_short_mount_syntax(mount)
     ]
     lists: list[tuple[str, list[Json]]] = [
-        ("GroupAdd", list(spec.groups)),
+        ("GroupAdd", [*dict.fromkeys((*spec.groups, *map(str, access.groups)))]),
         ("CapAdd", list(spec.cap_add)),
         ("CapDrop", list(spec.cap_drop)),
         ("SecurityOpt", list(spec.security_opt)),
         ("Dns", list(spec.dns)),
         ("DnsSearch", list(spec.dns_search)),
         ("DnsOptions", list(spec.dns_options)),
-        (
-            "Devices",
-            [_build_device_mapping(text) for text in (*spec.devices, *_list_gpu_devices(spec.isolation, gpus))],
-        ),
+        ("Devices", _list_device_mappings(spec, access.files)),
+        ("DeviceRequests", [*map(_build_device_request, access.requests)]),
         ("Ulimits", [_build_ulimit(text) for text in spec.ulimits]),
         ("ExtraHosts", [entry for text in spec.hosts for entry in parse_host_entries(text)]),
         (
@@ -255,7 +254,7 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
     return host
 
 
-def _build_isolation_config(isolation: Isolation, gpus: tuple[str, ...]) -> JsonObject:
+def _build_isolation_config(isolation: Isolation) -> JsonObject:
     chosen: JsonObject = {
         "Privileged": isolation.privileged,
         "IpcMode": isolation.ipc,
@@ -263,36 +262,26 @@ def _build_isolation_config(isolation: Isolation, gpus: tuple[str, ...]) -> Json
         "CgroupnsMode": isolation.cgroupns,
         "UTSMode": isolation.uts,
         "Runtime": isolation.runtime,
-        "DeviceRequests": [_build_gpu_request(isolation.gpus, gpus)]
-        if isolation.gpus and not _are_gpu_device_files(gpus)
-        else [],
     }
     return {key: value for key, value in chosen.items() if value}
 
 
-def _list_gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the GPUs assigned to the task if they are device files, and an empty tuple otherwise."""
-    return gpus if isolation.gpus.isdecimal() and _are_gpu_device_files(gpus) else ()
+def _build_device_request(request: DeviceRequest) -> Json:
+    fields: JsonObject = {
+        "Driver": request.driver,
+        "Count": request.count,
+        "DeviceIDs": [*request.device_ids],
+        "Capabilities": [[*request.capabilities]] if request.capabilities else [],
+    }
+    return {key: value for key, value in fields.items() if value}
 
 
-def _are_gpu_device_files(gpus: tuple[str, ...]) -> bool:
-    """Return True if the GPUs assigned to a task are device files in /dev, rather than names that the GPU vendor's
-    container runtime resolves.
-    """
-    return bool(gpus) and gpus[0].startswith("/dev/")
-
-
-def _build_gpu_request(gpu_option: str, reserved: tuple[str, ...]) -> JsonObject:
-    """Return the engine's device request for GPUs, in the same form as `docker run --gpus`. The task can access only
-    the GPUs listed in `reserved`.
-    """
-    if reserved and gpu_option.isdecimal():
-        by_interface = {"Driver": "cdi"} if "=" in reserved[0] else {}
-        return {**by_interface, "DeviceIDs": [*reserved], "Capabilities": [["gpu"]]}
-    kind, _, devices = gpu_option.partition("=")
-    if devices:
-        return {"DeviceIDs": [*devices.split(",")], "Capabilities": [["gpu"]]}
-    return {"Count": -1 if kind == "all" else int(kind), "Capabilities": [["gpu"]]}
+def _list_device_mappings(spec: ContainerSpec, gpu_files: tuple[str, ...]) -> list[Json]:
+    """Return the mappings of the container's device files. A mapping in the spec overrides that of a GPU's file."""
+    mappings = [device for device in spec.devices if not is_cdi_name(device)]
+    targets = {mapping.split(":")[1] for mapping in mappings}
+    mappings += [f"{path}:{path}:rwm" for path in gpu_files if path not in targets]
+    return [*map(_build_device_mapping, mappings)]
 
 
 def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: str) -> list[Json]:

@@ -15,11 +15,13 @@ from attrs import evolve
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker.config import RESOLVER_FILE, get_stack_network_name
 from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.gpus import plan_device_access
 from swarm.executors.docker.sidecars import CONTAINER_MODE_PREFIX
 from swarm.model.access import values
 from swarm.model.access.privileges import ROOT_EQUIVALENT_PRIVILEGES, Privilege
 from swarm.model.access.volume_options import classify_volume
 from swarm.model.addresses.subnets import format_bridge_name
+from swarm.model.gpus import CDI_DRIVER
 from swarm.model.specs import Confinement, ContainerSpec
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import CPU, MEMORY, is_in_stack
@@ -41,6 +43,12 @@ def _require_privilege_unless_allowed(is_allowed: bool, privilege: Privilege) ->
 def _list_port_privileges(bindings: Mapping[str, list[Mapping[str, str]]]) -> list[Privilege | None]:
     numbers = {int(binding["HostPort"] or 0) for port in bindings.values() for binding in port}
     return _require_privilege_unless_allowed(numbers.isdisjoint(values.RESERVED_PORTS), Privilege.PORTS)
+
+
+def _list_device_request_privileges(requests: list[Mapping[str, Any]]) -> list[Privilege | None]:
+    cdi_names = [name for request in requests if request.get("Driver") == CDI_DRIVER for name in request["DeviceIDs"]]
+    uses_toolkit = any(request.get("Driver") != CDI_DRIVER for request in requests)
+    return [*map(values.classify_device, cdi_names), Privilege.GPUS if uses_toolkit else None]
 
 
 def _list_tmpfs_privileges(mounts: Mapping[str, str]) -> list[Privilege | None]:
@@ -70,7 +78,7 @@ _HOST_CONFIG_CHECKS: Mapping[str, Callable[[Any], list[Privilege | None]]] = {
     ),
     "PortBindings": _list_port_privileges,
     "Tmpfs": _list_tmpfs_privileges,
-    "DeviceRequests": lambda requests: [Privilege.GPUS],
+    "DeviceRequests": _list_device_request_privileges,
     **dict.fromkeys(("PidMode", "UsernsMode", "UTSMode"), lambda mode: [Privilege.HOST_NAMESPACES]),
 }
 
@@ -110,7 +118,8 @@ def find_privileged_settings(
                 all(_is_volume_or_agent_mount(workload, mount) for mount in value), Privilege.BINDS
             )
         elif key == "Devices":
-            gpus = {item for resource in workload.generic for item in resource.items}
+            runtime = workload.spec.task.runtime
+            gpus = plan_device_access(workload, runtime).files if isinstance(runtime, ContainerSpec) else ()
             privileges = [Privilege.GPUS if device["PathOnHost"] in gpus else Privilege.DEVICES for device in value]
         elif key in _HOST_CONFIG_CHECKS:
             privileges = _HOST_CONFIG_CHECKS[key](value)

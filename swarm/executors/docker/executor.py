@@ -57,7 +57,7 @@ from swarm.executors.lease_guards import LeaseGuardMixin
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.executors.template import expand_workload
 from swarm.model.addresses.subnets import NodeNetwork
-from swarm.model.host_privileges import GPU_RESOURCE_KIND
+from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
 from swarm.moved import add_released_names
@@ -67,7 +67,7 @@ from swarm.ports.network import sockets
 from swarm.ports.network.engine_net import get_engine_address
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.storage import disk
-from swarm.ports.system.devices import find_devices, find_gpus
+from swarm.ports.system.devices import DeviceScanner, find_devices
 from swarm.ports.system.guards import TaskProcessMarkers
 
 KIND = "docker"
@@ -130,8 +130,7 @@ class DockerExecutor(LeaseGuardMixin):
             state=state,
             api_socket=api_socket,
         )
-        self._gpus: tuple[str, ...] | None = None
-        """The GPUs of this host, or None until they have been detected."""
+        self._device_scanner = DeviceScanner()
         self.data_directory = ""
         """The engine's data directory, as of the last call to `describe`."""
         self._nursery: trio.Nursery | None = None
@@ -163,14 +162,18 @@ class DockerExecutor(LeaseGuardMixin):
         """
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         self.data_directory = str(info.get("DockerRootDir") or "")
-        if self._gpus is None:
-            self._gpus = await threads.run_sync(find_gpus, abandon_on_cancel=True)
-        declared_kinds = {resource.kind for resource in base.resources.generic}
-        gpus = (
-            (GenericResource(GPU_RESOURCE_KIND, len(self._gpus), self._gpus),)
-            if self._gpus and GPU_RESOURCE_KIND not in declared_kinds
-            else ()
-        )
+        engine_cdi_names = [
+            str(device.get("ID"))
+            for device in info.get("DiscoveredDevices") or ()
+            if device.get("Source") == CDI_DRIVER
+        ]
+        scan = partial(self._device_scanner.scan, info.get("CDISpecDirs") or (), engine_cdi_names)
+        devices = await threads.run_sync(scan, abandon_on_cancel=True)
+        # A remote or packaged engine has its own copy of NVIDIA's toolkit, which shows only in its list of runtimes.
+        gpu_vendors = sort_vendors({*devices.gpu_vendors, *({NVIDIA} & set(info.get("Runtimes") or ()))})
+        gpu_names = tuple(gpu.name for gpu in devices.gpus)
+        is_declared = any(resource.kind == GPU_RESOURCE_KIND for resource in base.resources.generic)
+        gpus = (GenericResource(GPU_RESOURCE_KIND, len(gpu_names), gpu_names),) if gpu_names and not is_declared else ()
         resources = evolve(
             base.resources,
             generic=(*base.resources.generic, *gpus),
@@ -187,6 +190,9 @@ class DockerExecutor(LeaseGuardMixin):
             resources=resources,
             executors=tuple(sorted({*base.executors, KIND})),
             devices=find_devices(),
+            gpus=devices.gpus,
+            gpu_vendors=gpu_vendors,
+            cdi_devices=devices.cdi_names,
             engine_version=str(info["ServerVersion"]),
             engine_labels={**base.engine_labels, **labels},
             plugins=tuple(sorted({*base.plugins, *plugins})),

@@ -28,6 +28,7 @@ from swarm.model.access.field_rules import (
 )
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.volume_options import classify_volume
+from swarm.model.gpus import CDI_DRIVER, NVIDIA
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import (
     Autoscale,
@@ -144,6 +145,17 @@ def _check_generic_resource(resource: GenericResource, kind: str, context: Acces
         )
 
 
+def _check_gpus(isolation: Isolation, gpus: str, context: AccessContext) -> Iterator[Requirement]:
+    """Require the GPU privilege. An admin's grant covers one request for one vendor.
+
+    NVIDIA and CDI count as no driver. They select the same GPUs, and earlier releases did not store the driver of a Compose
+    file, so a deployer could otherwise not redeploy an unchanged file.
+    """
+    driver = "" if isolation.gpu_driver in (NVIDIA, CDI_DRIVER) else isolation.gpu_driver
+    request = f"{gpus},driver={driver}" if driver else gpus
+    yield Requirement("--gpus", f"--gpus {truncate_input(request)}", Privilege.GPUS, detail=request)
+
+
 def _check_csi_options(
     spec: CsiVolumeSpec, options: Mapping[str, str], context: AccessContext
 ) -> Iterator[Requirement]:
@@ -243,7 +255,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
         "labels": LABELS_RULE,
         "network": require_privilege("--network", Privilege.HOST_NAMESPACES),
         "pid": require_privilege("--pid", Privilege.HOST_NAMESPACES),
-        "devices": require_privilege("--device", Privilege.DEVICES),
+        "devices": FieldRule(FieldRuleKind.PRIVILEGE, make_classifying_rule("--device", values.classify_device).check),
         "cap_add": make_classifying_rule("--cap-add", values.classify_capability),
         "security_opt": allow_values(
             "--security-opt", values.ALLOWED_SECURITY_OPTIONS.__contains__, Privilege.PRIVILEGED
@@ -261,7 +273,8 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
         "cgroupns": allow_values("--cgroupns", lambda mode: mode == "private", Privilege.HOST_NAMESPACES),
         "uts": require_privilege("--uts", Privilege.HOST_NAMESPACES),
         "runtime": make_classifying_rule("--runtime", values.classify_runtime),
-        "gpus": require_privilege("--gpus", Privilege.GPUS),
+        "gpus": FieldRule(FieldRuleKind.PRIVILEGE, _check_gpus),
+        **allow_fields("gpu_driver gpu_capabilities"),  # valid only with `gpus`, whose rule covers the driver
         "network_of": FieldRule(FieldRuleKind.OWN_NAMES, _check_shared_network),
     },
     Mount: {

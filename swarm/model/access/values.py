@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from swarm.model.access.privileges import Privilege
 from swarm.model.canonical_form import normalize_capability
+from swarm.model.gpus import is_cdi_gpu
 
 ALLOWED_CAPABILITIES = frozenset({
     "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP", "SETGID",
@@ -69,6 +70,11 @@ def classify_capability(name: str) -> Privilege | None:
     if capability in ALLOWED_CAPABILITIES:
         return None
     return Privilege.KERNEL_SETTINGS if capability == "NET_RAW" else Privilege.PRIVILEGED
+
+
+def classify_device(device: str) -> Privilege:
+    """Return the privilege that a device needs. Any CDI device other than a GPU can be a disk, or run a hook as root."""
+    return Privilege.GPUS if is_cdi_gpu(device) else Privilege.DEVICES
 
 
 def classify_runtime(name: str) -> Privilege | None:

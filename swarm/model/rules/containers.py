@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 from swarm.model.canonical_form import normalize_capability, normalize_path, parse_host_entries, parse_ulimit
+from swarm.model.gpus import find_gpu_problems, is_cdi_name
 from swarm.model.rules.network_rules import is_ip_address
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
@@ -60,7 +61,6 @@ _NAMESPACE_MODES = {
     "uts": ("host",),
 }
 _RUNTIME_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
-_GPUS_PATTERN = re.compile(r"(?:all|[1-9][0-9]{0,3}|device=[a-zA-Z0-9_.:/=,-]+)\Z")
 _VOLUME_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
 _NAMESPACED_SYSCTL_PATTERN = re.compile(
     r"(?:kernel\.(?:domainname|msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced)\Z|fs\.mqueue\.|net\.|user\.)"
@@ -104,10 +104,10 @@ def find_container_setting_problems(container: ContainerSpec) -> Iterator[str]:
     for text in container.ulimits:
         yield from _check_ulimit(text)
     for device in container.devices:
-        if not _DEVICE_PATTERN.match(device):
+        if not _DEVICE_PATTERN.match(device) and not is_cdi_name(device):
             yield (
                 f"device {quote_input(device)} must have the form PATH:PATH_IN_CONTAINER:PERMISSIONS, as in "
-                "/dev/fuse:/dev/fuse:rwm"
+                "/dev/fuse:/dev/fuse:rwm, or be a CDI name"
             )
     yield from _check_isolation(container)
     if abs(container.oom_score_adj) > OOM_SCORE_MAX:
@@ -126,8 +126,7 @@ def _check_isolation(container: ContainerSpec) -> Iterator[str]:
         yield f"runtime {quote_input(isolation.runtime)} is not a valid name; use a runtime name such as runsc"
     if isolation.network_of:
         yield from _check_shared_network(container)
-    if isolation.gpus and not _GPUS_PATTERN.match(isolation.gpus):
-        yield f"invalid GPU request {quote_input(isolation.gpus)}: expected `all`, a number, or `device=ID,ID`"
+    yield from find_gpu_problems(isolation)
 
 
 def _check_shared_network(container: ContainerSpec) -> Iterator[str]:

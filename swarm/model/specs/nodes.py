@@ -105,6 +105,20 @@ class DiskSpace:
 
 
 @frozen(weakref_slot=False)
+class Gpu:
+    """A GPU that a node has detected."""
+
+    name: str
+    """An NVIDIA UUID, a CDI name or the path of a render node. It is also the GPU's item in the resource `gpu`."""
+    vendor: str = ""
+    """One of `gpus.VENDORS`."""
+    files: tuple[str, ...] = ()
+    """The device files that a container needs, or empty if the engine attaches the GPU by name."""
+    groups: tuple[int, ...] = ()
+    """The IDs of the groups that own those files."""
+
+
+@frozen(weakref_slot=False)
 class NodeDescription:
     """The description of a node, as reported by its agent."""
 
@@ -164,6 +178,12 @@ class NodeDescription:
     """A (host, reason) pair for the first few hosts whose certificate or route the node's ingress proxy has rejected."""
     has_outdated_proxy: bool = False
     """Whether the HAProxy binary was replaced on disk, for example by a package upgrade, after the node's proxy started."""
+    gpus: tuple[Gpu, ...] = ()
+    """The detected GPUs, each listed once. Those of one vendor are in the order of their indexes."""
+    gpu_vendors: tuple[str, ...] = ()
+    """The vendors of `gpus`, and NVIDIA if the node has its toolkit or a card that cannot be listed, as with a broken driver."""
+    cdi_devices: tuple[str, ...] = ()
+    """The names of the CDI devices that the node's engine can attach."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

@@ -105,6 +105,10 @@ class Isolation:
 
     `container:NAME` is a container on the node's engine. `service:NAME` is the other service's task in the same slot.
     """
+    gpu_driver: str = ""
+    """The vendor of the GPUs (see `gpus.VENDORS`), `cdi` if `gpus` holds CDI names, or empty for the cluster's default."""
+    gpu_capabilities: tuple[str, ...] = ()
+    """The features of NVIDIA's driver that the container needs, such as `compute` and `video`."""
 
     @property
     def sidecar_target(self) -> str:
@@ -158,7 +162,9 @@ class ContainerSpec:
     oom_score_adj: int = 0
     """The OOM score adjustment, from -1000 to 1000. The higher it is, the sooner the kernel kills the container."""
     devices: tuple[str, ...] = ()
-    """The node's devices to expose, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`, such as `/dev/ttyUSB0:/dev/ttyUSB0:rwm`."""
+    """The node's devices to expose, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`, such as `/dev/ttyUSB0:/dev/ttyUSB0:rwm`,
+    or as a CDI name, such as `nvidia.com/gpu=all`.
+    """
     isolation: Isolation = Isolation()
 
 

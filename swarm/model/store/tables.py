@@ -34,6 +34,7 @@ from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.backup_table import BACKUP_KINDS, BackupTable
 from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
+from swarm.model.store.gpu_table import GpuVendorTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
@@ -74,6 +75,7 @@ class StoreTables:
         "certificates",
         "failures",
         "files",
+        "gpus",
         "images",
         "networks",
         "published", "routes",
@@ -104,6 +106,7 @@ class StoreTables:
         self._names: dict[str, ServiceId] = {}
         self._hostnames: Counter[str] = Counter()
         self.images = ImagePlatformTable()
+        self.gpus = GpuVendorTable()
         self._holders: dict[NodeId, NodeTaskTotals] = {}
         self._pending: dict[TaskId, None] = {}
         self._one_offs: dict[ServiceId, dict[TaskId, None]] = {}
@@ -287,6 +290,7 @@ class StoreTables:
         self.audit.put_node(before, after)
         self.images.put_node(before, after)
         self.files.put_node(before, after)
+        self.gpus.put_node(before, after)
         if after is not None:
             self._nodes[after.id] = after
             if before is None:

@@ -20,6 +20,7 @@ from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.backup_table import BackupTable
 from swarm.model.store.certificate_table import CertificateTable
 from swarm.model.store.failure_table import FailureTable
+from swarm.model.store.gpu_table import GpuVendorTable
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.published_port_table import PublishedPortTable
@@ -70,6 +71,11 @@ class StoreView(Protocol):
     @property
     def files(self) -> FileTable:
         """The table of secrets and configs, and of the revisions that use them."""
+        ...
+
+    @property
+    def gpus(self) -> GpuVendorTable:
+        """The vendors of the nodes' GPUs."""
         ...
 
     @property

@@ -106,7 +106,7 @@ def evaluate_run(view: StoreView, service: Service, iteration: int | None = None
 
 def _list_nodes_without_task(view: StoreView, job: Service, covered_nodes: Container[NodeId]) -> list[Node]:
     """Return the nodes that should run the global job, but are not among `covered_nodes`."""
-    requirements = build_requirements(job.spec, view.networks, view.images, view.files)
+    requirements = build_requirements(job.spec, view.networks, view.images, view.files, view.gpus)
     return [node for node in view.nodes() if node.id not in covered_nodes and should_run_on_node(requirements, node)]
 
 

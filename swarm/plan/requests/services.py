@@ -16,6 +16,7 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_spread_label
 from swarm.model.changes import Create, Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.gpus import NVIDIA, format_gpu_kind
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.image import abbreviate_image
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
@@ -43,7 +44,7 @@ from swarm.plan.requests.published_ports import assign_published_ports
 from swarm.plan.requests.routes import warn_about_routes
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.requests.transactions import list_older_managers, make_out_of_date_error, require_manager_version
-from swarm.plan.scheduler.filters import find_static_failure
+from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec, is_job, revise_service
@@ -85,6 +86,7 @@ def check_spec(
     check_image_platform(view, spec, old_spec)
     warnings = (
         *_warn_about_missing_capabilities(view, spec),
+        *_warn_about_gpus(view, spec),
         *_warn_about_ignored_preferences(spec),
         *warn_about_unpublished_ports(view, spec),
         *_warn_about_held_ports(view, spec),
@@ -136,7 +138,7 @@ def _suggest_failover_protection(volume: str) -> str:
 
 def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning if a start-first update could never start, because old tasks hold the ports on every eligible node."""
-    need, update = build_requirements(spec, view.networks, view.images), spec.update
+    need, update = build_requirements(spec, view.networks, view.images, view.files, view.gpus), spec.update
     if update is None or update.order is not UpdateOrder.START_FIRST or not list_host_ports(spec):
         return
     free = sum(find_static_failure(need, node) is None for node in view.nodes())
@@ -145,6 +147,21 @@ def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
         yield (
             f"an update cannot start new tasks first: the old tasks hold the {ports} on every node; "
             "use --update-order stop-first"
+        )
+
+
+def _warn_about_gpus(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning if no node has the GPUs that the service needs, or if it gets GPUs that cannot run CUDA by default."""
+    requirements = build_requirements(spec, view.networks, view.images, view.files, view.gpus)
+    gpu = requirements.gpu
+    if gpu is None:
+        return
+    if not any(has_required_gpus(requirements, node.description) for node in view.nodes()):
+        yield f"no node has the requested {format_gpu_kind(gpu.vendor)}; the tasks will stay pending until one does"
+    elif gpu.is_default_vendor and gpu.vendor not in ("", NVIDIA):
+        yield (
+            f"the GPU request names no driver and no node has an NVIDIA GPU, so the tasks get {format_gpu_kind(gpu.vendor)}s; "
+            f"set the driver to {gpu.vendor} to keep it that way, or to nvidia if the image needs CUDA"
         )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from swarm.model.gpus import GPU_RESOURCE_KIND, drop_possibly_held_items, select_usable_items
 from swarm.model.objects import Node
 from swarm.model.placement import generic_resources
 from swarm.model.placement.resources import HostPort, NodeUsage
@@ -44,6 +45,9 @@ class NodeCapacity:
             if total.generic
             else _NO_GENERIC_RESOURCES
         )
+        if total.generic and isinstance(gpus := self.generic.get(GPU_RESOURCE_KIND), tuple):
+            held = usage.generic_items.get(GPU_RESOURCE_KIND, ())
+            self.generic[GPU_RESOURCE_KIND] = drop_possibly_held_items(node.description, gpus, held)
         self.ports: Collection[HostPort] = frozenset(used_ports) if used_ports else _NO_HOST_PORTS
         if cpus_used or memory_used:
             self.key = self._compute_load_key()
@@ -61,7 +65,25 @@ class NodeCapacity:
         self.nano_cpus -= requirements.nano_cpus
         self.memory_bytes -= requirements.memory_bytes
         self.key = self._compute_load_key()
-        return generic_resources.claim_resources(self.generic, requirements.generic) if requirements.generic else ()
+        return self._claim_generic(requirements) if requirements.generic else ()
+
+    def select_generic(self, requirements: NodeRequirements) -> generic_resources.FreeGenericResources:
+        """Return the free generic resources that a task with these requirements can use, which excludes the GPUs of
+        other vendors. The caller must not change the result.
+        """
+        gpus = self.generic.get(GPU_RESOURCE_KIND)
+        if requirements.gpu is None or not isinstance(gpus, tuple):
+            return self.generic
+        return {**self.generic, GPU_RESOURCE_KIND: select_usable_items(self.node.description, requirements.gpu, gpus)}
+
+    def _claim_generic(self, requirements: NodeRequirements) -> tuple[GenericResource, ...]:
+        remaining = dict(self.select_generic(requirements))
+        claimed = generic_resources.claim_resources(remaining, requirements.generic)
+        if isinstance(gpus := self.generic.get(GPU_RESOURCE_KIND), tuple):  # the GPUs of other vendors stay free
+            taken = {item for resource in claimed if resource.kind == GPU_RESOURCE_KIND for item in resource.items}
+            remaining[GPU_RESOURCE_KIND] = tuple(item for item in gpus if item not in taken)
+        self.generic = remaining
+        return claimed
 
     def release(
         self, requirements: NodeRequirements, ports: tuple[HostPort, ...], claimed: tuple[GenericResource, ...]

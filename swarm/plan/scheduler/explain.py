@@ -16,11 +16,19 @@ from attrs import evolve, frozen
 from swarm.model.addresses.host_port import is_loopback
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
+from swarm.model.gpus import (
+    GPU_RESOURCE_KIND,
+    format_gpu_kind,
+    format_gpu_request,
+    has_undescribed_render_nodes,
+    is_cdi_name,
+    list_node_vendors,
+)
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Node, Task
 from swarm.model.placement import generic_resources
 from swarm.model.placement.constraints import Constraint
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import NodeState, Role, TaskOrigin, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -113,7 +121,7 @@ def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
     service = view.service(task.service_id)
     if service is None or task.origin is not TaskOrigin.UPDATE:
         return ""
-    demand = build_placement_demand(spec, view.networks, view.images, view.files)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
     for old in view.slots_of_service(task.service_id).get(task.slot, ()):
         if old.id == task.id or not old.is_live or task.node_id not in ("", old.node_id):
             continue
@@ -123,7 +131,7 @@ def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
         usage = view.get_node_usage(node.id)
         capacity, before = (
             NodeCapacity(0, node, usage),
-            build_placement_demand(old_spec, view.networks, view.images, view.files),
+            build_placement_demand(old_spec, view.networks, view.images, view.files, view.gpus),
         )
         capacity.release(before.need, before.ports, old.generic)
         if not list_failed_filters(demand, capacity, usage.active_by_service.get(service.id, 1) - 1):
@@ -151,7 +159,7 @@ def explain_spec_placement(
     that does not exist yet. `affinity` is the task's node affinity, which comes from its volumes or from a shared
     network namespace.
     """
-    demand = build_placement_demand(spec, view.networks, view.images, view.files)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
     demand = evolve(demand, need=evolve(demand.need, stay=affinity))
     nodes: Iterable[Node] = view.nodes()
     if node_id:
@@ -209,6 +217,8 @@ def _describe_node_to_add(demand: PlacementDemand) -> str:
         wants.append(f"{format_size(need.memory_bytes)} of memory free")
     if need.generic:
         wants.append(generic_resources.to_text(need.generic))
+    if need.gpu is not None and need.gpu.vendor:
+        wants.append(f"{format_gpu_kind(need.gpu.vendor)}s")
     if need.number_max is not None:
         wants.append("overlay network support")
     if need.is_published:
@@ -258,7 +268,9 @@ def _suggest_remedy(
                 return f"start node {host} again with `swarm up --refuse none`", 10
             return f"run `swarm node update {host} --refuse none`", 10
         case Filter.DEVICES:
-            return f"connect {', '.join(list_missing_devices(demand.need, node.description))} to node {host}", 10
+            return _suggest_device_remedy(list_missing_devices(demand.need, node.description), host), 10
+        case Filter.GPUS:
+            return _suggest_gpu_remedy(demand.need, spec, node)
         case Filter.RESOURCES:
             return _suggest_resource_remedy(demand, spec, capacity)
         case Filter.HOST_PORTS:
@@ -266,6 +278,35 @@ def _suggest_remedy(
         case Filter.MAX_REPLICAS:
             limit = spec.task.placement.max_replicas
             return f"{_format_update_command(spec, f'--replicas-max-per-node {limit + 1}')}, or add a node", 3
+
+
+def _suggest_device_remedy(missing: list[str], host: str) -> str:
+    paths, cdi_names = [name for name in missing if not is_cdi_name(name)], list(filter(is_cdi_name, missing))
+    fixes = [f"connect {', '.join(paths)} to node {host}"] if paths else []
+    if cdi_names:
+        fixes.append(f"install a CDI spec for {', '.join(cdi_names)} on node {host}, and enable CDI in its engine")
+    return " and ".join(fixes)
+
+
+def _suggest_gpu_remedy(requirements: NodeRequirements, spec: ServiceSpec, node: Node) -> tuple[str, int]:
+    gpu, vendors = requirements.gpu, list_node_vendors(node.description)
+    assert gpu is not None, "only a task that needs a GPU can fail the GPU filter"
+    if gpu.vendor in ("", *vendors):
+        return f"request one of the GPUs that `swarm node inspect {node.description.hostname}` lists", 4
+    add_node = f"add a node with {format_gpu_kind(gpu.vendor)}s"
+    if not vendors or not gpu.is_default_vendor:
+        return add_node, NEW_NODE_COST
+    command = _format_update_command(spec, f"--gpus {quote(_format_gpu_option(spec, driver=vendors[0]))}")
+    return f"{add_node}, or, if the image supports {format_gpu_kind(vendors[0])}s, {command}", NEW_NODE_COST
+
+
+def _format_gpu_option(spec: ServiceSpec, *, count: str = "", driver: str = "") -> str:
+    """Return the service's value of `--gpus` with another count or driver."""
+    assert isinstance(spec.task.runtime, ContainerSpec), "only a container can have a GPU request"
+    isolation = spec.task.runtime.isolation
+    return format_gpu_request(
+        evolve(isolation, gpus=count or isolation.gpus, gpu_driver=driver or isolation.gpu_driver)
+    )
 
 
 def _suggest_volume_remedy(affinity: VolumeAffinity | None, host: str) -> str:
@@ -336,12 +377,20 @@ def _suggest_resource_remedy(demand: PlacementDemand, spec: ServiceSpec, capacit
         else:
             fixes.append("free some memory on the node or add a node")
             cost += 100
+    usable = capacity.select_generic(need)
     for request in need.generic:
-        if not generic_resources.has_enough_resources(capacity.generic, (request,)):
-            free = generic_resources.get_free_amount(capacity.generic, request.kind)
-            if request.items or free == 0:
+        if not generic_resources.has_enough_resources(usable, (request,)):
+            free = generic_resources.get_free_amount(usable, request.kind)
+            is_attached = request.kind == GPU_RESOURCE_KIND and need.gpu is not None and need.gpu.is_attached
+            if is_attached and has_undescribed_render_nodes(capacity.node.description):
+                fixes.append("upgrade the node, whose version cannot attach its GPUs")
+                cost += 5
+            elif request.items or free == 0:
                 fixes.append(f"free {request.kind} on the node or add a node with {request.kind}={request.amount}")
                 cost += 100
+            elif is_attached and all(other.kind != request.kind for other in spec.task.resources.reservations.generic):
+                flags.append(f"--gpus {quote(_format_gpu_option(spec, count=str(free)))}")
+                cost += 3
             else:
                 flags.append(f"--generic-resource-add {quote(f'{request.kind}={free}')}")
                 cost += 3

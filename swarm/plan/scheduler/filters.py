@@ -15,13 +15,14 @@ from heapq import nsmallest
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_architecture
+from swarm.model.gpus import GPU_RESOURCE_KIND, format_gpu_kind, list_missing_gpus, list_node_vendors
 from swarm.model.objects import Node
 from swarm.model.placement import generic_resources
 from swarm.model.placement.resources import HostPort
 from swarm.model.placement_reasons import FilterRejection
-from swarm.model.specs import NodeDescription, Platform
+from swarm.model.specs import GenericResource, NodeDescription, Platform
 from swarm.model.states import Availability, NodeState
-from swarm.model.versions import REFUSED_PRIVILEGES_VERSION
+from swarm.model.versions import GPU_VENDORS_VERSION, REFUSED_PRIVILEGES_VERSION
 from swarm.plan.formatting import format_cores, format_size, pluralize
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.scheduler.capacity import NodeCapacity
@@ -46,9 +47,10 @@ class Filter(IntEnum):
     VOLUMES = 10
     REFUSED = 11
     DEVICES = 12
-    RESOURCES = 13
-    HOST_PORTS = 14
-    MAX_REPLICAS = 15
+    GPUS = 13
+    RESOURCES = 14
+    HOST_PORTS = 15
+    MAX_REPLICAS = 16
 
     @property
     def label(self) -> str:
@@ -73,6 +75,7 @@ _FILTER_SUMMARY_TEMPLATES: Mapping[Filter, str] = {
     Filter.VOLUMES: "volumes not available on {nodes}",
     Filter.REFUSED: "host privileges refused by {nodes}",
     Filter.DEVICES: "device missing on {nodes}",
+    Filter.GPUS: "{gpu} missing on {nodes}",
     Filter.RESOURCES: "not enough {resources} on {nodes}",
     Filter.HOST_PORTS: "host port taken on {nodes}",
     Filter.MAX_REPLICAS: "limit of replicas per node reached on {nodes}",
@@ -142,6 +145,8 @@ def find_static_failure(requirements: NodeRequirements, node: Node) -> Filter | 
         return Filter.REFUSED
     if requirements.devices and list_missing_devices(requirements, description):
         return Filter.DEVICES
+    if requirements.gpu is not None and not has_required_gpus(requirements, description):
+        return Filter.GPUS
     return None
 
 
@@ -156,7 +161,18 @@ def list_missing_devices(requirements: NodeRequirements, description: NodeDescri
     """
     if description.version < REFUSED_PRIVILEGES_VERSION:
         return []
-    return [path for path in requirements.devices if path not in description.devices]
+    return [name for name in requirements.devices if name not in (*description.devices, *description.cdi_devices)]
+
+
+def has_required_gpus(requirements: NodeRequirements, description: NodeDescription) -> bool:
+    """Return True if the node has GPUs of the kind that the tasks need, whether or not they are free."""
+    gpu = requirements.gpu
+    if gpu is None:
+        return True
+    if not gpu.is_reserved and description.version < GPU_VENDORS_VERSION:
+        return True  # an older node does not report every GPU that its engine can attach
+    has_vendor = not gpu.vendor or gpu.vendor in list_node_vendors(description)
+    return has_vendor and not list_missing_gpus(description, gpu)
 
 
 def has_required_addresses(requirements: NodeRequirements, node: Node) -> bool:
@@ -192,7 +208,10 @@ def has_resources(requirements: NodeRequirements, capacity: NodeCapacity) -> boo
     return (
         (not requirements.nano_cpus or requirements.nano_cpus <= capacity.nano_cpus)
         and (not requirements.memory_bytes or requirements.memory_bytes <= capacity.memory_bytes)
-        and (not requirements.generic or generic_resources.has_enough_resources(capacity.generic, requirements.generic))
+        and (
+            not requirements.generic
+            or generic_resources.has_enough_resources(capacity.select_generic(requirements), requirements.generic)
+        )
     )
 
 
@@ -236,6 +255,7 @@ def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replica
         Filter.VOLUMES: need.stay is None or node.id in need.stay.nodes,
         Filter.REFUSED: not list_refused_privileges(need, node),
         Filter.DEVICES: not list_missing_devices(need, description),
+        Filter.GPUS: has_required_gpus(need, description),
         Filter.RESOURCES: has_resources(need, capacity),
         Filter.HOST_PORTS: has_free_ports(demand.ports, capacity),
         Filter.MAX_REPLICAS: not demand.max_replicas or replicas < demand.max_replicas,
@@ -290,6 +310,7 @@ def summarize_failures(
             text=_FILTER_SUMMARY_TEMPLATES[name].format(
                 nodes=pluralize(count, "node"),
                 resources=_describe_reserved_resources(requirements),
+                gpu=format_gpu_kind(requirements.gpu.vendor if requirements.gpu is not None else ""),
                 tasks=_describe_task_kind(requirements),
             ),
             examples=tuple(nsmallest(EXAMPLE_NODES_MAX, nodes.get(name, ()))),
@@ -353,6 +374,8 @@ def describe_filter_failure(
             return f"refuses {' and '.join(list_refused_privileges(need, node))}"
         case Filter.DEVICES:
             return f"has no {', '.join(list_missing_devices(need, node.description))}"
+        case Filter.GPUS:
+            return _describe_gpu_failure(need, node.description)
         case Filter.RESOURCES:
             return "; ".join(_describe_shortages(need, capacity))
         case Filter.HOST_PORTS:
@@ -369,6 +392,15 @@ def format_platforms(requirements: NodeRequirements) -> str:
     return " or ".join(
         f"{platform.os or 'any'}/{platform.architecture or 'any'}" for platform in requirements.platforms
     )
+
+
+def _describe_gpu_failure(requirements: NodeRequirements, description: NodeDescription) -> str:
+    gpu, vendors = requirements.gpu, list_node_vendors(description)
+    assert gpu is not None, "only a task that needs a GPU can fail the GPU filter"
+    if gpu.vendor in ("", *vendors):
+        return f"has no {format_gpu_kind(gpu.vendor)} {', '.join(list_missing_gpus(description, gpu))}"
+    others = f" (only {' and '.join(f'{format_gpu_kind(vendor)}s' for vendor in vendors)})" if vendors else ""
+    return f"has no {format_gpu_kind(gpu.vendor)}{others}"
 
 
 def _describe_not_ready(node: Node) -> str:
@@ -409,9 +441,17 @@ def _describe_shortages(requirements: NodeRequirements, capacity: NodeCapacity) 
             f"needs {format_size(requirements.memory_bytes)} of memory, {format_size(max(0, capacity.memory_bytes))} free"
         )
     for request in requirements.generic:
-        free = generic_resources.get_free_amount(capacity.generic, request.kind)
+        free = generic_resources.get_free_amount(capacity.select_generic(requirements), request.kind)
         if request.items:
             shortages.append(f"requests named {request.kind} items, but only amounts can be requested")
         elif request.amount > free or request.kind not in capacity.generic:
-            shortages.append(f"needs {request.amount} {request.kind}, {free} free")
+            shortages.append(f"needs {_format_resource_amount(requirements, request)}, {free} free")
     return shortages
+
+
+def _format_resource_amount(requirements: NodeRequirements, request: GenericResource) -> str:
+    """Format a request for a generic resource, as in `2 fpga`. A request for GPUs includes their vendor, if it has one."""
+    gpu = requirements.gpu
+    if request.kind == GPU_RESOURCE_KIND and gpu is not None and gpu.vendor:
+        return pluralize(request.amount, format_gpu_kind(gpu.vendor))
+    return f"{request.amount} {request.kind}"

@@ -13,6 +13,7 @@ from itertools import chain, islice
 
 from attrs import define, evolve
 
+from swarm.model.gpus import list_node_vendors
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Node, Task, make_revision_key
 from swarm.model.placement_reasons import TaskReason
@@ -325,14 +326,15 @@ class SchedulerMemory:
 
     def handle_node_change(self, before: Node | None, after: Node | None) -> Iterable[str]:
         """Apply a change to a node, and return the keys to plan."""
-        if after is None:
-            assert before is not None, "an event must have an old or a new object"
-            self.fleet.mark_stale(before.id)
+        node = after or before
+        assert node is not None, "an event must have an old or a new object"
+        if before is not None and after is not None and not _affects_placement(before, after):
             return ()
-        if before is not None and not _affects_placement(before, after):
-            return ()
-        self.fleet.mark_stale(after.id)
-        return self._requeue_waiting_tasks(after.id)
+        self.fleet.mark_stale(node.id)
+        if _list_gpu_vendors(before) != _list_gpu_vendors(after):
+            # The cluster's default GPU vendor may have changed, which affects the tasks that wait for other nodes too.
+            return {key: None for id in (node.id, *self.waiting) for key in self._requeue_waiting_tasks(id)}
+        return () if after is None else self._requeue_waiting_tasks(node.id)
 
     def handle_service_removal(self, id: ServiceId) -> None:
         """Clear the flag that marks a removed service's task history as loaded. The service's pending tasks are removed
@@ -367,12 +369,12 @@ class SchedulerMemory:
 
     def get_requirements(self, spec: ServiceSpec, view: StoreView) -> NodeRequirements:
         """Return the spec's node requirements. Specs with equal requirements share one cached object."""
-        shape = compute_requirements_key(spec, view.networks, view.images, view.files)
+        shape = compute_requirements_key(spec, view.networks, view.images, view.files, view.gpus)
         need = self.needs.get(shape)
         if need is None:
             if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
                 self.needs.clear()
-            need = self.needs[shape] = build_requirements(spec, view.networks, view.images, view.files)
+            need = self.needs[shape] = build_requirements(spec, view.networks, view.images, view.files, view.gpus)
         return need
 
     def get_versioned_requirements(self, spec: ServiceSpec, view: StoreView, version_min: int) -> NodeRequirements:
@@ -381,7 +383,7 @@ class SchedulerMemory:
         The result is cached, because pools are keyed by the identity of their requirements. With a new object in every
         plan, a pool that takes several plans to build would never be finished.
         """
-        key = compute_requirements_key(spec, view.networks, view.images, view.files), version_min
+        key = compute_requirements_key(spec, view.networks, view.images, view.files, view.gpus), version_min
         need = self.needs.get(key)
         if need is None:
             base = self.get_requirements(spec, view)
@@ -441,6 +443,10 @@ class SchedulerMemory:
 
 def _to_key_tuple(key: str) -> Iterable[str]:
     return (key,) if key else ()
+
+
+def _list_gpu_vendors(node: Node | None) -> tuple[str, ...]:
+    return () if node is None else list_node_vendors(node.description)
 
 
 def _affects_placement(before: Node, after: Node) -> bool:

@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 from attrs import frozen
 
+from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, GpuRequirement, find_requested_vendor, list_device_ids
 from swarm.model.host_privileges import (
-    GPU_RESOURCE_KIND,
     count_reserved_gpus,
     find_refusable_privileges,
     list_required_devices,
@@ -33,12 +33,14 @@ from swarm.model.specs import (
     FIRST_PROTOCOL_VERSION,
     ContainerSpec,
     GenericResource,
+    Isolation,
     Platform,
     ProcessSpec,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.states import MountType
+from swarm.model.store.gpu_table import GpuVendorTable
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.network_table import NetworkTable
 from swarm.model.store.secret_table import FileTable
@@ -49,6 +51,7 @@ from swarm.plan.volumes.placement import VolumeAffinity
 RequirementsShape: TypeAlias = Hashable
 
 _NO_CONSTRAINTS = ConstraintMatcher(())
+_NO_ISOLATION = Isolation()
 
 
 @frozen(eq=False)
@@ -88,7 +91,9 @@ class NodeRequirements:
     powers: frozenset[str] = frozenset()
     """The host privileges that the tasks request."""
     devices: tuple[str, ...] = ()
-    """The device paths that the node must have."""
+    """The device paths and CDI names that the node must have."""
+    gpu: GpuRequirement | None = None
+    """The kind of GPU that the tasks need, or None if they need none."""
     is_image_platform: bool = False
     """Whether `platforms` comes from the image rather than from the service's placement."""
     stay: VolumeAffinity | None = None
@@ -110,7 +115,11 @@ class PlacementDemand:
 
 
 def compute_requirements_key(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
+    spec: ServiceSpec,
+    networks: NetworkTable,
+    images: ImagePlatformTable | None = None,
+    files: FileTable | None = None,
+    gpus: GpuVendorTable | None = None,
 ) -> RequirementsShape:
     """Return the cache key for a service's `NodeRequirements`. Specs with equal keys have the same requirements."""
     # This runs for every group, so the most common runtime, a plain process, skips the extra calls.
@@ -135,13 +144,22 @@ def compute_requirements_key(
         bool((spec.ports or spec.routes) and list_mesh_ports(spec)),
         None
         if is_process
-        else (find_refusable_privileges(spec), list_required_devices(spec), count_reserved_gpus(spec)),
+        else (
+            find_refusable_privileges(spec),
+            list_required_devices(spec),
+            count_reserved_gpus(spec),
+            _build_gpu_requirement(spec, gpus),
+        ),
         () if is_process else find_required_platforms(spec, images),
     )
 
 
 def build_requirements(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
+    spec: ServiceSpec,
+    networks: NetworkTable,
+    images: ImagePlatformTable | None = None,
+    files: FileTable | None = None,
+    gpus: GpuVendorTable | None = None,
 ) -> NodeRequirements:
     """Build the node requirements that the service may share with other services."""
     task = spec.task
@@ -175,6 +193,26 @@ def build_requirements(
         is_published=bool(list_mesh_ports(spec)),
         powers=find_refusable_privileges(spec),
         devices=list_required_devices(spec),
+        gpu=_build_gpu_requirement(spec, gpus),
+    )
+
+
+def _build_gpu_requirement(spec: ServiceSpec, gpus: GpuVendorTable | None) -> GpuRequirement | None:
+    runtime = spec.task.runtime
+    isolation = runtime.isolation if type(runtime) is ContainerSpec else _NO_ISOLATION
+    is_reserved = any(request.kind == GPU_RESOURCE_KIND for request in spec.task.resources.reservations.generic)
+    if not isolation.gpus and not is_reserved:
+        return None
+    vendor, device_ids = find_requested_vendor(isolation), list_device_ids(isolation)
+    if not isolation.gpus or isolation.gpu_driver == CDI_DRIVER:  # CDI names are checked with the other devices
+        return GpuRequirement(vendor, is_attached=False, is_reserved=True) if is_reserved else None
+    # The path of a render node identifies a GPU of any vendor.
+    is_open = not vendor and not any(device_id.startswith("/") for device_id in device_ids)
+    return GpuRequirement(
+        gpus.default_vendor if is_open and gpus is not None else vendor,
+        is_default_vendor=is_open,
+        is_reserved=is_reserved or isolation.gpus.isdecimal(),
+        device_ids=device_ids,
     )
 
 
@@ -188,11 +226,15 @@ def _get_template_version(spec: ServiceSpec, files: FileTable | None) -> int:
 
 
 def build_placement_demand(
-    spec: ServiceSpec, networks: NetworkTable, images: ImagePlatformTable | None = None, files: FileTable | None = None
+    spec: ServiceSpec,
+    networks: NetworkTable,
+    images: ImagePlatformTable | None = None,
+    files: FileTable | None = None,
+    gpus: GpuVendorTable | None = None,
 ) -> PlacementDemand:
     """Build the service's full placement requirements, without using the cache of `NodeRequirements`."""
     return PlacementDemand(
-        build_requirements(spec, networks, images, files), list_host_ports(spec), spec.task.placement.max_replicas
+        build_requirements(spec, networks, images, files, gpus), list_host_ports(spec), spec.task.placement.max_replicas
     )
 
 

@@ -14,6 +14,7 @@ from attrs import define, evolve, field
 
 from swarm.model.canonical_form import can_keep_tasks, canonicalize_for_running_tasks
 from swarm.model.changes import Change, Transaction
+from swarm.model.gpus import GPU_RESOURCE_KIND, NVIDIA, get_item_vendor, list_node_vendors
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
@@ -158,7 +159,9 @@ class ServiceContext:
     def need(self) -> NodeRequirements:
         """The requirements that the service's tasks place on a node."""
         if self._need is None:
-            self._need = build_requirements(self.spec, self.view.networks, self.view.images, self.view.files)
+            self._need = build_requirements(
+                self.spec, self.view.networks, self.view.images, self.view.files, self.view.gpus
+            )
         return self._need
 
     @property
@@ -310,7 +313,8 @@ class ServiceContext:
         """Return True if the task matches the service's current spec, regardless of its revision number.
 
         A change of placement alone is ignored as long as the task's node satisfies the new constraints. A change of
-        registry credentials is ignored for a task that has already pulled its image and has not terminated.
+        registry credentials is ignored for a task that has already pulled its image and has not terminated. Naming
+        NVIDIA as the GPU driver is ignored for a task that already has NVIDIA's GPUs.
         """
         if task.revision == self.service.revision:
             return True
@@ -335,9 +339,19 @@ class ServiceContext:
         ).ports:
             if evolve(old_spec.task, placement=Placement()) == evolve(new.task, placement=Placement()):
                 return self._is_node_still_eligible
+            if _adds_only_nvidia_driver(old_spec.task, new.task):
+                return self._has_nvidia_gpus
             if strip_registry_auth(old_spec.task) == strip_registry_auth(new.task):
                 return lambda task: task.is_live and TaskState.READY <= task.status.state <= TaskState.RUNNING
         return lambda task: False
+
+    def _has_nvidia_gpus(self, task: Task) -> bool:
+        """Return True if a task that named no GPU vendor got NVIDIA's GPUs, which a node prefers to any others."""
+        node = self.view.node(task.node_id) if task.node_id else None
+        if node is None or NVIDIA not in list_node_vendors(node.description):
+            return False
+        items = (item for claim in task.generic if claim.kind == GPU_RESOURCE_KIND for item in claim.items)
+        return all(get_item_vendor(node.description, item) == NVIDIA for item in items)
 
     def _is_node_still_eligible(self, task: Task) -> bool:
         node = self.view.node(task.node_id) if task.node_id else None
@@ -375,3 +389,11 @@ def shorten_id(task_id: str) -> str:
 def make_task_reason(code: ReasonCode, text: str, replaced_task: Task | None = None) -> TaskReason:
     """Build a `TaskReason` from a code, a message and, optionally, the task being replaced."""
     return TaskReason(code, text, previous_task=replaced_task.id if replaced_task else "")
+
+
+def _adds_only_nvidia_driver(old: TaskSpec, new: TaskSpec) -> bool:
+    """Return True if `new` differs only by naming NVIDIA as its GPU driver, which earlier releases left out of the spec."""
+    runtime = new.runtime
+    if not isinstance(runtime, ContainerSpec) or runtime.isolation.gpu_driver != NVIDIA:
+        return False
+    return old == evolve(new, runtime=evolve(runtime, isolation=evolve(runtime.isolation, gpu_driver="")))

@@ -25,7 +25,9 @@ def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
     """Return True if the node of `task` can be asked to pull the image of `spec`."""
     return (
         isinstance(spec.task.runtime, ContainerSpec)
-        and is_node_able_to_prefetch(view, task, build_requirements(spec, view.networks, view.images, view.files))
+        and is_node_able_to_prefetch(
+            view, task, build_requirements(spec, view.networks, view.images, view.files, view.gpus)
+        )
         and do_managers_support_version(view, PREFETCH_VERSION)
     )
 
@@ -99,7 +101,7 @@ def _can_skip_node(view: StoreView, task: Task, spec: ServiceSpec, request_id: s
 
 def _has_capacity_for(view: StoreView, spec: ServiceSpec, count: int, replicas: Counter[NodeId]) -> bool:
     """Return True if `count` more tasks of `spec` fit in the cluster. `replicas` counts the service's tasks by node."""
-    demand = build_placement_demand(spec, view.networks, view.images, view.files)
+    demand = build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
     for node in view.nodes():
         if find_static_failure(demand.need, node) is not None:
             continue

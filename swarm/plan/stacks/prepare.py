@@ -135,7 +135,7 @@ def _explain_missing_node(view: StoreView, spec: ServiceSpec) -> str:
     """Return why no node can run a service that needs one now, whatever their load. Otherwise return an empty string."""
     if isinstance(spec.mode, Global | GlobalJob) or spec.schedule is not None:
         return ""
-    requirements = build_requirements(spec, view.networks, view.images, view.files)
+    requirements = build_requirements(spec, view.networks, view.images, view.files, view.gpus)
     if any(find_static_failure(requirements, node) is None for node in view.nodes()):
         return ""
     closest = explain_spec_placement(view, spec).nodes[:1]

@@ -50,7 +50,9 @@ class MoveTargets:
         for task in [task for volume in volumes for task in find_desired_consumers(self._view, volume.name)]:
             spec = self._view.spec_of(task)
             if spec is not None and capacity is not None and task.node_id != target and task.id not in self._arriving:
-                demand = build_placement_demand(spec, self._view.networks, self._view.images, self._view.files)
+                demand = build_placement_demand(
+                    spec, self._view.networks, self._view.images, self._view.files, self._view.gpus
+                )
                 capacity.claim(demand.need, demand.ports)
                 self._arriving[task.id] = target, task.service_id
 
@@ -81,7 +83,7 @@ class MoveTargets:
             )
         arriving = Counter(self._arriving.values())
         for service in services:
-            demand = build_placement_demand(service.spec, view.networks, view.images, view.files)
+            demand = build_placement_demand(service.spec, view.networks, view.images, view.files, view.gpus)
             replicas = view.get_node_usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
             if failed := list_failed_filters(demand, capacity, replicas):
                 reason = "; ".join(describe_filter_failure(name, demand, capacity, replicas) for name in failed)
@@ -103,7 +105,7 @@ def choose_replica_target(view: StoreView, group: Sequence[Volume], excluded_nod
     """Return the node that could best run the volumes' services; `NO_NODE` if no other node can hold a replica."""
     services = find_consumer_services(view, *(volume.name for volume in group))
     demands = [
-        (service.id, build_placement_demand(service.spec, view.networks, view.images, view.files))
+        (service.id, build_placement_demand(service.spec, view.networks, view.images, view.files, view.gpus))
         for service in services
     ]
     ranks: dict[NodeId, tuple[int, int]] = {}

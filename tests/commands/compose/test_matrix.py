@@ -104,7 +104,7 @@ VALUES: dict[str, str] = {
         cpus: 1, memory: 1g, generic_resources: [{discrete_resource_spec: {kind: gpu, value: 1}}],
         devices: [{capabilities: [gpu]}]
     }""",
-    "services.NAME.deploy.resources.reservations.devices[]": "{capabilities: [tpu], count: 2, device_ids: [a]}",
+    "services.NAME.deploy.resources.reservations.devices[]": "{capabilities: [tpu], count: 2, device_ids: [a], driver: amd}",
     GPU: "{discrete_resource_spec: {kind: gpu, value: 1}}",
     f"{GPU}.discrete_resource_spec": "{kind: fpga, value: 2}",
     "services.NAME.deploy.restart_policy": "{condition: none, delay: 1s, max_attempts: 2, window: 1m}",

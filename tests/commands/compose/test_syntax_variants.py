@@ -277,7 +277,7 @@ def test_devices_are_parsed_in_short_and_long_syntax() -> None:
     )
     long = "{source: /dev/sda, target: /dev/xvda, permissions: r}"
     assert container(f"devices: [/dev/fuse, {long}]").devices[1] == "/dev/sda:/dev/xvda:r"
-    for wrong in ("vendor.com/class=gpu", "/dev/a:/dev/b:x", "/dev/a:/dev/b:/dev/c", ""):
+    for wrong in ("vendor.com=gpu", "/dev/a:/dev/b:x", "/dev/a:/dev/b:/dev/c", ""):
         with pytest.raises(ComposeError, match=r"is not a device: write PATH\[:PATH_IN_CONTAINER\]\[:rwm\]"):
             service(f"devices: ['{wrong}']")
 

@@ -281,6 +281,15 @@ def test_replication_rule_is_checked_against_each_linked_volume(cluster, foreign
     assert foreign in refuse(cluster.deploy, DEPLOYER, build("shop_c", mounts=(replicated, plain)))
 
 
+def test_granted_gpus_cannot_be_swapped_for_another_vendors(cluster):
+    cluster.deploy(ADMIN, build(isolation=Isolation(gpus="1")))
+    refuse(cluster.deploy, DEPLOYER, build(isolation=Isolation(gpus="1", gpu_driver="amd")))
+    # An unchanged Compose file yields these fields, which earlier releases did not store.
+    cluster.deploy(DEPLOYER, build(isolation=Isolation(gpus="1", gpu_driver="nvidia", gpu_capabilities=("video",))))
+    cluster.deploy(ADMIN, build(isolation=Isolation(gpus="1", gpu_driver="intel")))
+    refuse(cluster.deploy, DEPLOYER, build(isolation=Isolation(gpus="1")))
+
+
 def test_granted_gpus_cannot_be_multiplied(cluster):
     def reserve(amount):
         return build(
