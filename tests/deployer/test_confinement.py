@@ -178,6 +178,18 @@ def test_rollback_does_not_restore_revoked_grant(grant: str, rollback: Step) -> 
     assert play([Grant("shop_web", grant), Revoke("shop_web"), rollback])[:2] == [True, True]
 
 
+@pytest.mark.parametrize(
+    "rollback", [Crash("shop_web"), Send(RollbackService("shop_web"))], ids=["automatic", "manual"]
+)
+def test_rollback_does_not_restore_a_login_that_was_revoked_with_another_change(rollback: Step) -> None:
+    play([Write("shop_web", (NEW_IMAGE,)), Grant("shop_web", "login"), Revoke("shop_web"), rollback])
+
+
+def test_deployer_can_roll_back_her_own_move_to_another_registry() -> None:
+    move = Write("shop_web", (Edit("task.runtime.image", "other.example/app"),))
+    assert all(play([Grant("shop_web", "login"), move, Send(RollbackService("shop_web"))]))
+
+
 @pytest.mark.parametrize("name", ["shop_web", "shop_job"])
 @pytest.mark.parametrize("leave", [(), ("shop_web", "shop_job")])
 def test_new_content_does_not_reach_a_privileged_service(name: str, leave: tuple[str, ...]) -> None:

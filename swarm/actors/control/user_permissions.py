@@ -46,6 +46,7 @@ from swarm.plan.access.requirements import (
     build_access_context,
     drop_permitted_requirements,
     find_new_requirements,
+    is_registry_login_revoked,
     list_running_specs,
 )
 from swarm.plan.access.revisions import find_root_access
@@ -222,6 +223,16 @@ def _check_service_owner(view: StoreView, user: User, message: Any) -> None:
     require_name_ownership(user, find_service(view, message.who).spec.name)
 
 
+def _check_rollback(view: StoreView, user: User, message: control.RollbackService) -> None:
+    service = find_service(view, message.who)
+    require_name_ownership(user, service.spec.name)
+    number = service.previous if message.to_revision is None else message.to_revision
+    target = None if number is None else view.revision(service.id, number)
+    if user.access is UserRole.DEPLOYER and target and is_registry_login_revoked(view, service.spec.name, target.spec):
+        text = f"{user.name} may not roll back to revision {number}: it has a registry login that was removed since"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "update the service to that image instead, or ask an admin"})
+
+
 def _check_stack_owner(view: StoreView, user: User, message: Any) -> None:
     require_stack_ownership(user, getattr(message, "declaration", message).name)
 
@@ -371,7 +382,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     traffic.GetAccessLog: _VIEWER_RULE,
     control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
     control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
-    control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
+    control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_rollback),
     control.RemoveService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
     stacks.DeployStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
     stacks.UploadStackFragment: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache
 from ipaddress import IPv4Network, ip_address
+from itertools import pairwise
 
 from attrs import evolve
 
@@ -12,11 +13,12 @@ from swarm.model.access.field_rules import AccessContext
 from swarm.model.access.privileges import Requirement, subtract_granted
 from swarm.model.access.table import SIDECAR_OPTION, SPEC_ALLOW_LIST
 from swarm.model.addresses.subnets import DEFAULT_ADDRESS_POOLS, LARGE_SUBNET_PREFIX_LENGTH
+from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import User, UserRole, owns_name, owns_stack
+from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
 from swarm.plan.images.access import find_image_refusal
 from swarm.plan.nodes.manager_addresses import list_manager_ports
 from swarm.plan.ownership import list_owned_stacks, resolve_user
@@ -168,7 +170,25 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
                 return requirement.option
             if describe_image_refusal(view, user, earlier, current):
                 return "--image"
+            if is_registry_login_revoked(view, current.name, earlier):
+                return "--with-registry-auth"
     return ""
+
+
+def is_registry_login_revoked(view: StoreView, name: str, earlier: ServiceSpec) -> bool:
+    """Return True if the registry login of `earlier` was removed from the service by someone other than a deployer.
+
+    The allow-list cannot tell, since deployers may supply logins of their own. A deployer's update also drops the login
+    when it changes the registry, and such an update must remain reversible.
+    """
+    service, login = view.get_service_by_name(name), get_registry_auth(earlier)
+    if service is None or view.cluster is None or login in ("", get_registry_auth(service.spec)):
+        return False
+    deployers = {f"{USER_PREFIX}{user.name}" for user in view.cluster.people if user.access is UserRole.DEPLOYER}
+    return any(
+        get_registry_auth(before.spec) == login and not get_registry_auth(after.spec) and after.author not in deployers
+        for before, after in pairwise(view.revisions_of(service.id))
+    )
 
 
 def describe_image_refusal(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> str:
