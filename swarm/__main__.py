@@ -25,7 +25,7 @@ def _restart_in_utf8_mode() -> None:
     """Restart the interpreter if it decodes arguments, variables and paths as ASCII, as in the C locale with
     `PYTHONUTF8=0`. That encoding cannot be changed in a running interpreter.
     """
-    if sys.getfilesystemencoding() == "ascii" and "utf8" not in sys._xoptions:
+    if sys.getfilesystemencoding() == "ascii" and sys.orig_argv[1:3] != ["-X", "utf8"]:
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])
 
 
