@@ -253,7 +253,8 @@ def _awaits_replacement(view: StoreView, volume: CsiVolume, ended_task: Task) ->
 
 def _has_nothing_to_delete(volume: CsiVolume, capabilities: CsiCapabilities | None) -> bool:
     """Return True if there is no storage that this cluster created for the volume and must delete through the CSI plugin."""
-    if volume.spec.handle or (capabilities is not None and not capabilities.creates):
+    # A volume that was adopted under its name stays an existing one, even if its plugin can create volumes by now.
+    if volume.spec.handle or volume.is_adopted or (capabilities is not None and not capabilities.creates):
         return True
     return not volume.handle and (volume.trouble is None or volume.trouble.code not in INDETERMINATE_CODES)
 

@@ -267,6 +267,17 @@ def test_existing_volume_adopted_by_an_older_leader_gets_its_context() -> None:
     assert world.volume().context == {"server": "nas"}
 
 
+def test_existing_volume_is_not_deleted_after_its_plugin_gains_a_controller() -> None:
+    world = World()
+    world.add_node("w1", attaches=False)
+    world.make()
+    world.run()
+    world.add_node("m1", parts="controller")
+    world.commit(Update(evolve(world.volume(), step=CsiVolumePhase.DELETING)))
+    world.pass_time(60)
+    assert not world.calls and not world.store.volumes.of_drivers.all()
+
+
 # --- restarts ------------------------------------------------------------------------------------------------------
 def make_running_world(spec: ServiceSpec, nodes: str = "w1 w2") -> World:
     world = World(nodes)
