@@ -72,14 +72,19 @@ def choose_controller_node(view: StoreView, need: ControllerNeed) -> Node | None
 def _list_suitable_controllers(view: StoreView, need: ControllerNeed) -> list[tuple[Node, CsiPluginDescription]]:
     """Return the controllers that could serve the call if they and their nodes were healthy."""
     instances = list_plugin_instances(view, need.driver)
-    # A node plugin that relies on another node's controller proves that the controllers are not node-local.
-    is_split = any(plugin.node_name and not (plugin.creates or plugin.attaches) for _, plugin in instances)
-    return [
-        (node, plugin)
-        for node, plugin in instances
-        if (plugin.attaches if need.is_attachment else plugin.creates)
-        and (is_split or not _is_node_local(plugin) or is_within_topologies(plugin, need.topologies))
+    controllers = [
+        (node, plugin) for node, plugin in instances if (plugin.attaches if need.is_attachment else plugin.creates)
     ]
+    certain = [
+        (node, plugin)
+        for node, plugin in controllers
+        if not _is_node_local(plugin) or is_within_topologies(plugin, need.topologies)
+    ]
+    # A node plugin without a controller suggests that the controllers serve other nodes too, but its own controller may
+    # merely not have started. A wrong guess makes an attachment fail and be retried, whereas a deletion would count as
+    # done. Creation and deletion therefore rely on the guess only if there is no other controller to wait for.
+    is_split = any(plugin.node_name and not (plugin.creates or plugin.attaches) for _, plugin in instances)
+    return controllers if is_split and (need.is_attachment or not certain) else certain
 
 
 def _is_node_local(plugin: CsiPluginDescription) -> bool:

@@ -164,8 +164,10 @@ def test_node_local_volume_gets_all_its_calls_on_the_node_of_its_first_task() ->
     assert {node for node, _ in world.calls} == {"w2"} and world.attached == {}
 
 
-def test_node_local_volume_is_not_deleted_elsewhere_while_its_node_is_down() -> None:
+@pytest.mark.parametrize("other_parts", ["both", "node"])
+def test_node_local_volume_is_not_deleted_elsewhere_while_its_node_is_down(other_parts: str) -> None:
     world = make_node_local_world()
+    world.add_node("w3", parts=other_parts, is_local=True)
     world.create(pin_to_node(database(), "w2"))
     world.run()
     world.remove("db")
