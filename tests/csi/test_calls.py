@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarm.actors.agent.tasks.csi_calls import mask_secrets
 from swarm.csi.errors import CsiCallError
 from swarm.csi.methods import call_csi_method
 from tests.csi.shared_disk import SharedDisk, run
@@ -78,3 +79,7 @@ async def test_non_grpc_peer_causes_a_call_error(
     nursery.start_soon(serve, other, [trio.SocketListener(listener)])  # type: ignore[arg-type]
     assert (await call_expecting_error(tmp_path / "other.sock")).code == code
     nursery.cancel_scope.cancel()
+
+
+def test_secret_that_contains_another_is_masked_whole() -> None:
+    assert mask_secrets("login admin:admin-Tr0ub4dor", ["admin", "admin-Tr0ub4dor"]) == "login ***:***"

@@ -242,6 +242,6 @@ def mask_secrets(text: str, secrets: Iterable[str]) -> str:
     """Return a CSI plugin's message with every occurrence of `secrets` masked. `secrets` are the values that were
     passed to the plugin.
     """
-    for secret in secrets:
+    for secret in sorted(secrets, key=len, reverse=True):  # one secret may be part of another
         text = text.replace(secret, "***") if secret else text
     return text
