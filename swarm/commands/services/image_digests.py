@@ -189,10 +189,15 @@ def pin_local_image(
         return _pin_uploaded_image(context, spec, unresponsive_registries, plan_only, is_local_image)
     image = get_container(spec).image
     try:
-        origin = context.ask_or_raise(GetImageOrigin(image), LOOKUP_TIMEOUT_S)
+        origin = context.ask_or_raise(GetImageOrigin(image), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if is_local_image:
             fail(error)
+        if error.code is ErrorCode.TIMEOUT:  # Continuing could deploy a registry's image in place of a local build.
+            exit_with_error(
+                f"cannot tell whether image {image} was built here, because the engine did not answer: check the "
+                "engine and retry, or run the command on another manager"
+            )
         return None  # This host has no engine, or the engine does not have the image.
     if not is_local_image and not _is_local_build(spec, origin, unresponsive_registries):
         return None

@@ -108,6 +108,17 @@ def test_image_name_resolves_to_local_build_before_registry(
     assert isinstance(runtime, ContainerSpec) and runtime.image == f"app:latest@{digest}"
 
 
+def test_slow_engine_does_not_let_the_registry_replace_a_local_build(monkeypatch, capsys) -> None:
+    def time_out(*_: object) -> None:
+        raise SwarmError(ErrorCode.TIMEOUT, "no reply")
+
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", lambda *_: ImagePlatforms(REGISTRY))
+    monkeypatch.setattr(Node, "ask_or_raise", time_out)
+    with pytest.raises(SystemExit):
+        resolve_image(Node(""), ServiceSpec("web", TaskSpec(ContainerSpec("app"))), set())
+    assert "cannot tell whether image app was built here" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("image", "in_registry", "digest"),
     [
