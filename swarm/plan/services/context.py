@@ -373,6 +373,14 @@ def strip_registry_auth(spec: TaskSpec) -> TaskSpec:
     return evolve(spec, runtime=evolve(runtime, registry_auth="")) if isinstance(runtime, ContainerSpec) else spec
 
 
+def strip_nvidia_driver(spec: TaskSpec) -> TaskSpec:
+    """Return the spec without the GPU driver `nvidia`, as earlier releases stored it from a Compose file."""
+    runtime = spec.runtime
+    if not isinstance(runtime, ContainerSpec) or runtime.isolation.gpu_driver != NVIDIA:
+        return spec
+    return evolve(spec, runtime=evolve(runtime, isolation=evolve(runtime.isolation, gpu_driver="")))
+
+
 def satisfies_constraints(node: Node, constraints: tuple[str, ...]) -> bool:
     """Return True if the node satisfies the constraints. Malformed constraints are ignored, because the API rejects them."""
     try:
@@ -393,7 +401,4 @@ def make_task_reason(code: ReasonCode, text: str, replaced_task: Task | None = N
 
 def _adds_only_nvidia_driver(old: TaskSpec, new: TaskSpec) -> bool:
     """Return True if `new` differs only by naming NVIDIA as its GPU driver, which earlier releases left out of the spec."""
-    runtime = new.runtime
-    if not isinstance(runtime, ContainerSpec) or runtime.isolation.gpu_driver != NVIDIA:
-        return False
-    return old == evolve(new, runtime=evolve(runtime, isolation=evolve(runtime.isolation, gpu_driver="")))
+    return old != new and old == strip_nvidia_driver(new)

@@ -20,7 +20,7 @@ from attrs import evolve
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.ids import FileNumber
 from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
-from swarm.plan.services.context import strip_registry_auth
+from swarm.plan.services.context import strip_nvidia_driver, strip_registry_auth
 
 
 def is_job(spec: ServiceSpec) -> bool:
@@ -51,7 +51,8 @@ def has_different_work(old: ServiceSpec, new: ServiceSpec) -> bool:
     """Return True if two specs of a job differ in their task template or in their number of completions."""
     if _get_total_completions(old) != _get_total_completions(new):
         return True
-    old_task, new_task = (strip_registry_auth(_strip_counters(spec).task) for spec in (old, new))
+    # After an upgrade, an unchanged Compose file adds the driver `nvidia`. That must not repeat or interrupt a run.
+    old_task, new_task = (strip_nvidia_driver(strip_registry_auth(_strip_counters(spec).task)) for spec in (old, new))
     return not has_equivalent_tasks(evolve(new, task=old_task), evolve(new, task=new_task))
 
 

@@ -16,6 +16,7 @@ from swarm.model.specs import (
     Dependency,
     GlobalJob,
     ImagePlatforms,
+    Isolation,
     OverlapPolicy,
     ReplicatedJob,
     ServiceMode,
@@ -29,7 +30,7 @@ from swarm.plan.cron import history
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.requests.services import create_service, update_service
 from swarm.plan.services import revise
-from swarm.plan.services.job_triggers import does_update_start_run
+from swarm.plan.services.job_triggers import does_rollback_start_run, does_update_start_run
 from swarm.plan.services.run_records import has_run_ended
 from swarm.testing.checks.jobs import JobRules
 from tests.plan.cron.test_runs import HOUR, HOURLY, make_job_spec, states, world_with_job
@@ -107,6 +108,16 @@ def test_new_credentials_secret_versions_and_lower_force_counter_start_no_run() 
     assert not does_update_start_run(old, new)
     scheduled = evolve(job, schedule=HOURLY)
     assert not does_update_start_run(scheduled, force(scheduled, -1))
+
+
+@pytest.mark.parametrize(("driver", "starts_run"), [("nvidia", False), ("intel", True)])
+def test_naming_the_nvidia_driver_starts_no_run(driver: str, starts_run: bool) -> None:
+    """Earlier releases dropped a Compose file's driver, so an unchanged file adds it after an upgrade."""
+    job = make_job_spec(None)
+    runtimes = (ContainerSpec("app", isolation=Isolation(gpus="1", gpu_driver=name)) for name in ("", driver))
+    old, new = (evolve(job, task=evolve(job.task, runtime=runtime)) for runtime in runtimes)
+    assert does_update_start_run(old, new) is starts_run
+    assert does_rollback_start_run(new, old) is starts_run
 
 
 @MODES
