@@ -199,7 +199,7 @@ def pin_local_image(
                 "engine and retry, or run the command on another manager"
             )
         return None  # This host has no engine, or the engine does not have the image.
-    if not is_local_image and not _is_local_build(spec, origin, unresponsive_registries):
+    if not is_local_image and not _is_local_build(context, spec, origin, unresponsive_registries):
         return None
     if origin.offered or plan_only:
         return _pin_digest(spec, origin.offered) if origin.offered else pin_planned_digest(spec)
@@ -221,7 +221,7 @@ def _pin_uploaded_image(
         if image_archive.is_engine_expected():
             _warn_once(f"this machine's images are not used: {error}")
         return None
-    if image is None or not (is_local_image or _is_local_build(spec, image.origin, unresponsive_registries)):
+    if image is None or not (is_local_image or _is_local_build(context, spec, image.origin, unresponsive_registries)):
         return None
     try:
         digest = image_upload.check_upload(context, image) if plan_only else image_upload.upload_image(context, image)
@@ -252,22 +252,26 @@ def _pin_digest(spec: ServiceSpec, digest: str) -> ServiceSpec:
     return replace_image(spec, f"{add_default_tag(get_container(spec).image)}@{digest}")
 
 
-def _is_local_build(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
+def _is_local_build(
+    context: Context, spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]
+) -> bool:
     if origin.is_built is None:
-        return not _is_registry_image(spec, origin, unresponsive_registries)
+        return not _is_registry_image(context, spec, origin, unresponsive_registries)
     return origin.is_built
 
 
-def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
+def _is_registry_image(
+    context: Context, spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]
+) -> bool:
     """Return True if a local image of unknown origin is the registry's image of that name, or an earlier version of it.
     Exit with an error if the registry has an unrelated image with that name.
     """
-    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, on_note=lambda _: None))
+    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, context, on_note=lambda _: None))
     digest = runtime.image.partition("@")[2]
 
     def is_in_repository(local_digest: str) -> bool:
         pinned = evolve(runtime, image=f"{format_image_name(runtime.image)}@{local_digest}")
-        return _inspect_registry_image(pinned, unresponsive_registries, None, on_error=lambda _: None) is not None
+        return _inspect_registry_image(pinned, unresponsive_registries, context, on_error=lambda _: None) is not None
 
     if digest and digest not in origin.digests and not any(map(is_in_repository, dict.fromkeys(origin.digests))):
         exit_with_error(

@@ -54,6 +54,8 @@ class Node(Context):
     def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
         if isinstance(request, LookUpImage):
             return self.pushed.get(request.image, "")
+        if isinstance(request, InspectRegistryImage):
+            raise SwarmError(ErrorCode.NOT_FOUND, "the cluster has no credentials for this registry")
         if request.image not in self.origins:
             raise SwarmError(ErrorCode.NOT_FOUND, f"this machine's engine has no image {request.image}")
         return self.origins[request.image]
@@ -171,6 +173,18 @@ def test_image_is_resolved_with_the_clusters_login(is_older_daemon: bool, monkey
     spec = pin_registry_digest(ServiceSpec("web", TaskSpec(ContainerSpec("ghcr.io/app"))), set(), Node(""))
     assert spec.task.runtime == ContainerSpec(f"ghcr.io/app:latest@{REGISTRY}")
     assert spec.image_platforms == (None if is_older_daemon else ARM_IMAGE)
+
+
+@pytest.mark.parametrize("local_digest", [REGISTRY, EARLIER])
+def test_pulled_private_image_is_recognized_with_the_clusters_login(
+    local_digest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def answer(_: Node, request: object, timeout_s: float) -> object:
+        return ARM_IMAGE if isinstance(request, InspectRegistryImage) else ImageOrigin(None, (local_digest,))
+
+    monkeypatch.setattr(Node, "ask_or_raise", answer)
+    spec = resolve_image(Node(""), ServiceSpec("web", TaskSpec(ContainerSpec("acme/app"))), set())
+    assert spec.task.runtime == ContainerSpec(f"acme/app:latest@{REGISTRY}")
 
 
 @pytest.fixture
