@@ -53,10 +53,10 @@ from swarm.model.states import FileKind
 T = TypeVar("T")
 
 ARCHITECTURE_ALIASES = {
-    "x86_64": "amd64",
+    **dict.fromkeys(("x86_64", "x86-64"), "amd64"),
     "aarch64": "arm64",
     "loongarch64": "loong64",
-    **dict.fromkeys(("armv5tel", "armv6l", "armv7l", "armv8l"), "arm"),
+    **dict.fromkeys(("armv5tel", "armv6l", "armv7l", "armv8l", "armel", "armhf"), "arm"),
     **dict.fromkeys(("i386", "i486", "i586", "i686"), "386"),
 }
 """A map from the kernel's architecture names, which engines report, to the names that images use."""

@@ -59,6 +59,12 @@ def test_engines_answer_is_parsed(listed: list[str], expected: tuple[Platform, .
     assert parse_registry_image(answer) == ImagePlatforms("sha256:a", expected)
 
 
+@pytest.mark.parametrize(("architecture", "node"), [("armhf", PI), ("armel", PI), ("aarch64", PI), ("x86-64", SERVER)])
+def test_architecture_aliases_of_containerd_are_accepted(architecture: str, node: Node) -> None:
+    spec = make_resolved_spec(1, Platform(architecture, "linux"))
+    assert list_suitable_nodes(normalize(make_store(SERVER, PI), spec)) == [node]
+
+
 def test_tasks_are_placed_on_nodes_that_can_run_the_image() -> None:
     spec = make_resolved_spec(1, ARM)
     assert list_suitable_nodes(spec) == list_suitable_nodes(build_one_off_spec(spec)) == [PI]
