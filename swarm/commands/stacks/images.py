@@ -11,7 +11,9 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
+from pathlib import Path
 
+import yaml
 from attrs import evolve
 
 from swarm.commands.common import output
@@ -186,7 +188,7 @@ def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, s
         "COMPOSE_COMPATIBILITY": "false",
     }
     compose = _find_compose_command()
-    with _write_image_name_override(stack, compose) as overrides:
+    with _write_image_name_override(stack, files, compose) as overrides:
         file_options = (word for file in (*files, *overrides) for word in ("-f", file))
         command = [*compose, "-p", stack.name.lower(), *file_options, "build"]
         output.note(f"$ {' '.join(command)}")
@@ -196,7 +198,7 @@ def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, s
 
 
 @contextmanager
-def _write_image_name_override(stack: Stack, compose: Sequence[str]) -> Iterator[tuple[str, ...]]:
+def _write_image_name_override(stack: Stack, files: Sequence[str], compose: Sequence[str]) -> Iterator[tuple[str, ...]]:
     """Yield a temporary Compose file that spells out the default image names, or no file if Compose needs none.
 
     Compose 1 and the first releases of Compose 2 name a build `shop_web` instead of `shop-web`. The file is
@@ -212,9 +214,20 @@ def _write_image_name_override(stack: Stack, compose: Sequence[str]) -> Iterator
         yield ()
         return
     with tempfile.NamedTemporaryFile("w", prefix="swarm-image-names-", suffix=".json") as file:
-        json.dump({"services": services}, file)
+        # Compose before 1.27 refuses files whose format versions differ, and takes a missing one for version 1.
+        version = _read_format_version(files[0])
+        json.dump({**({"version": version} if version else {}), "services": services}, file)
         file.flush()
         yield (file.name,)
+
+
+def _read_format_version(path: str) -> str:
+    """Return the `version` key of a Compose file, or an empty string if it has none or cannot be read."""
+    try:
+        document = yaml.load(Path(path).read_bytes(), yaml.BaseLoader)
+    except (OSError, yaml.YAMLError):
+        return ""  # Compose reads the file too, and reports the error.
+    return str(document.get("version", "")) if isinstance(document, dict) else ""
 
 
 def _is_old_compose(compose: Sequence[str]) -> bool:

@@ -224,10 +224,17 @@ def read_shop(text: str) -> Stack:
 
 
 @pytest.mark.parametrize(
-    ("version", "is_old"), [("1.29.2", True), ("v2.6.0", True), ("2.26.1-4", False), ("dev", False)]
+    ("version", "is_old", "header"),
+    [
+        ("1.25.5", True, {"version": "3.7"}),
+        ("1.29.2", True, {}),
+        ("v2.6.0", True, {}),
+        ("2.26.1-4", False, {}),
+        ("dev", False, {}),
+    ],
 )
 def test_old_compose_is_told_the_default_image_names(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, version: str, is_old: bool
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, version: str, is_old: bool, header: dict[str, str]
 ) -> None:
     script = f"""
         if [ "$1" = version ]; then echo {version}; exit; fi
@@ -236,8 +243,9 @@ def test_old_compose_is_told_the_default_image_names(
     """
     monkeypatch.setattr(stack_images, "_find_compose_command", lambda: ("/bin/sh", "-c", script, "compose"))
     stack = read_shop("services: {web.v2: {build: .}, api: {build: ., image: api}, db: {image: shop-db}}")
-    stack_images.build_images(stack, ["compose.yaml"], {"COMPOSE_COMPATIBILITY": "true"})
-    override = [json.dumps({"services": {"web.v2": {"image": "shop-web.v2"}}})]
+    (tmp_path / "compose.yaml").write_text(json.dumps({**header, "services": {}}))
+    stack_images.build_images(stack, [f"{tmp_path}/compose.yaml"], {"COMPOSE_COMPATIBILITY": "true"})
+    override = [json.dumps({**header, "services": {"web.v2": {"image": "shop-web.v2"}}})]
     assert (tmp_path / "seen").read_text().splitlines() == ["false", *(override if is_old else [])]
 
 
