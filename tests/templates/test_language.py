@@ -6,7 +6,7 @@ import tracemalloc
 
 import pytest
 
-from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateLimitError, expand_template
+from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateLimitError, expand_template, parser
 from swarm.model.text.templates.budget import EXPANSION_CHARACTERS_MAX
 from tests.templates.generator import TABLES, VALUES
 
@@ -45,6 +45,27 @@ def test_runaway_template_is_stopped_before_it_uses_much_memory(text: str) -> No
         assert tracemalloc.get_traced_memory()[1] < 4 * EXPANSION_CHARACTERS_MAX
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("directive", ["%f", "%.1100f"])
+def test_formatted_number_is_charged_in_full(directive: str) -> None:
+    budget = ExpansionBudget()
+    expanded = expand_template('{{printf "' + directive + '" 1e308}}', VALUES, budget=budget)
+    assert budget.characters >= len(expanded)
+
+
+def test_redefinition_does_not_read_the_first_definition_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No budget covers that work, so it let one config stall the leader for half a minute."""
+    lengths: list[int] = []
+
+    def decode_and_record(data: bytes) -> str:
+        lengths.append(len(data))
+        return data.decode()
+
+    monkeypatch.setattr(parser, "decode_text", decode_and_record)
+    text = '{{define "a"}}' + " " * 1000 + "x{{end}}" + '{{define "a"}}{{end}}' * 20 + '{{template "a"}}'
+    assert expand_template(text, VALUES).strip() == "x"
+    assert 0 < sum(lengths) <= len(text)
 
 
 def test_deepest_nesting_stays_within_the_recursion_limit() -> None:

@@ -254,7 +254,7 @@ def _apply_verb(value: Value, directive: _Directive, budget: ExpansionBudget) ->
         case int():
             return _format_integer(value, directive, budget)
         case float():
-            return _format_float(value, directive)
+            return _format_float(value, directive, budget)
         case bytes():
             return _format_string(value, directive, budget)
         case Composite():
@@ -312,7 +312,7 @@ def _format_character(code: int, directive: _Directive, budget: ExpansionBudget)
     return directive.pad(text.encode(), allow_zeros=False)
 
 
-def _format_float(value: float, directive: _Directive) -> bytes | None:
+def _format_float(value: float, directive: _Directive, budget: ExpansionBudget) -> bytes | None:
     verb, precision = directive.verb, directive.precision
     if verb in "bxX" or "#" in directive.flags or (precision or 0) > _FLOAT_PRECISION_MAX:
         raise Problem(
@@ -325,6 +325,7 @@ def _format_float(value: float, directive: _Directive) -> bytes | None:
         digits = digits.upper() if verb == "G" else digits
     else:
         return None
+    budget.charge_characters(len(digits))  # `%f` turns 1e308 into hundreds of digits
     sign = directive.choose_sign(is_negative=repr(value).startswith("-"))
     if directive.pads_with_zeros:
         digits = digits.rjust(directive.width - len(sign), "0")

@@ -98,6 +98,8 @@ class _Parser:
     position: int = 0
     scope: _Scope = field(factory=_Scope)
     definitions: dict[bytes, Body] = field(factory=dict)
+    nonblank_definitions: set[bytes] = field(factory=set)
+    """The names whose definition has more than whitespace. Scanning the body at each redefinition would be quadratic."""
     assigned_variables: set[str] = field(factory=set)
     basic_depth: int = 0
 
@@ -232,8 +234,10 @@ class _Parser:
 
     def _add_definition(self, name: bytes, body: Body) -> None:
         """Add a named template. As in Go, a definition that consists of whitespace gives way to another one."""
-        if _is_blank(self.definitions.get(name, ())):
+        if name not in self.nonblank_definitions:
             self.definitions[name] = body
+            if not _is_blank(body):
+                self.nonblank_definitions.add(name)
         elif not _is_blank(body):
             raise Problem("a template with this name is already defined")
 
