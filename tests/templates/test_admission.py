@@ -136,6 +136,8 @@ def test_text_that_earlier_releases_passed_through_is_still_unchanged(
         ("data-{{with $.Node}}{{.ID}}{{end}}", []),
         ('data-{{index .Task "ID"}}', []),
         ("data-{{range .Task.Secrets}}x{{end}}", []),
+        # Admission sees only the first slot, and no node can create a volume with such a name.
+        ('data{{if ne .Task.Slot "1"}}{{printf "%0999999d" 1}}{{end}}', []),
     ],
 )
 def test_manager_predicts_a_volume_name_exactly_or_not_at_all(source: str, names: list[str]) -> None:

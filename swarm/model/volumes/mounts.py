@@ -21,6 +21,8 @@ from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateV
 
 VOLUME_GROUP_PREFIX = "group:"
 """The prefix that marks a mount's source as the name of a CSI volume group."""
+PATH_LENGTH_MAX = 4095
+"""The maximum length of a path that the kernel accepts."""
 _SLOT_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
 _SERVICE_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*\.Service\.(?:Name|ID)\s*\}\}")
 _DIGITS_PATTERN = re.compile(r"[0-9]+")
@@ -111,7 +113,10 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
         }
         # Node and task placeholders have no value here, so they raise, which skips the volume.
         with suppress(TemplateError):
-            sources_by_name[expand_template(source, values, budget=budget)] = source
+            name = expand_template(source, values, budget=budget)
+            # Admission checks the length for the first slot only. The node refuses a longer name, so do not store it.
+            if len(name) <= PATH_LENGTH_MAX or name == source:
+                sources_by_name[name] = source
     return sources_by_name
 
 
