@@ -12,12 +12,14 @@ from attrs import evolve
 from swarm.commands.compose.scope import ComposeScope, qualify_name
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeValue
 from swarm.model.specs import (
+    ContainerSpec,
     Dependency,
     Replicated,
     ReplicatedJob,
     ServiceSpec,
     StartCondition,
 )
+from swarm.model.states import RestartCondition
 from swarm.plan.services.revise import is_job
 from swarm.plan.start_order.cycles import find_dependency_cycle
 
@@ -68,9 +70,18 @@ def add_link_dependencies(services: Mapping[str, ComposeValue], specs: Sequence[
     """
     specs_by_key = dict(zip(services, specs, strict=True))
     after = {spec.name: spec.after for spec in specs}
+    sidecar_targets = {
+        spec.name: spec.task.runtime.isolation.sidecar_target
+        for spec in specs
+        if isinstance(spec.task.runtime, ContainerSpec)
+    }
 
     def list_dependencies(name: str) -> list[str]:
         return [dependency.service for dependency in after.get(name, ())]
+
+    def list_blockers(name: str) -> list[str]:
+        # A sidecar also waits for the service whose network it shares.
+        return [*list_dependencies(name), *filter(None, [sidecar_targets.get(name)])]
 
     for key, spec in specs_by_key.items():
         links = services[key].entries().get("links") if isinstance(services[key].value, dict) else None
@@ -81,16 +92,21 @@ def add_link_dependencies(services: Mapping[str, ComposeValue], specs: Sequence[
                 item.warn(f"the name {alias} is ignored: add it to the network aliases of {linked_key}")
             if linked is not None and linked.name in list_dependencies(spec.name):
                 continue
-            if linked is None or is_job(linked) or linked.mode == Replicated(0):
+            if linked is None or not _is_kept_running(linked):
                 item.warn(f"sets no start order: {linked_key} is not a service that this file keeps running")
                 continue
             after[spec.name] += (Dependency(linked.name),)
-            if find_dependency_cycle([spec.name], list_dependencies):
+            if find_dependency_cycle([spec.name], list_blockers):
                 after[spec.name] = after[spec.name][:-1]
                 item.warn(f"sets no start order: {linked_key} already waits for {key}")
             else:
                 item.warn("sets the start order only: to restart with the linked service, use depends_on with restart")
     return [evolve(spec, after=after[spec.name]) for spec in specs]
+
+
+def _is_kept_running(spec: ServiceSpec) -> bool:
+    """Return True if the service has tasks, and replaces them even after they exit successfully."""
+    return not is_job(spec) and spec.mode != Replicated(0) and spec.task.restart.condition is RestartCondition.ANY
 
 
 def find_awaited_jobs(services: Mapping[str, ComposeValue]) -> frozenset[str]:

@@ -153,6 +153,21 @@ def test_link_that_cannot_be_waited_for_is_skipped() -> None:
     assert ["sets no start order" in warning for warning in stack.warnings] == [True] * 5
 
 
+@pytest.mark.parametrize(
+    "linked",
+    [
+        "restart: 'no'",
+        "restart: on-failure",
+        "deploy: {restart_policy: {condition: none}}",
+        "network_mode: 'service:web'",
+    ],
+)
+def test_link_never_makes_a_service_wait_forever(linked: str) -> None:
+    """A service that has exited has no running task, and a sidecar gets none until its target runs."""
+    stack = stack_of(f"services: {{web: {{image: x, links: [other]}}, other: {{image: x, {linked}}}}}")
+    assert stack.services[0].after == () and "sets no start order" in stack.warnings[-1]
+
+
 def test_config_reads_utf16_without_a_shell_or_a_locale(tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text("include: [é.yaml]", encoding="utf-16")
     (tmp_path / "é.yaml").write_text(
