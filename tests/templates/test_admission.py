@@ -145,6 +145,21 @@ def test_manager_predicts_a_volume_name_exactly_or_not_at_all(source: str, names
     assert list(expand_volume_names(spec, ServiceId("sid"), Slot(3))) == names
 
 
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "{{range 20000}}{{end}}",
+        "{{-\trange 2}}{{end}}",
+        '{{define "a"}}{{end}}{{ template "a"}}',
+        '{{block "a" 1}}{{end}}',
+    ],
+)
+def test_volume_name_cannot_loop_for_the_slots_that_admission_does_not_expand(loop: str) -> None:
+    spec = make_spec(ContainerSpec("a", mounts=(Mount("/data", 'data{{if ne .Task.Slot "1"}}' + loop + "{{end}}"),)))
+    with pytest.raises(TemplateError, match="cannot use range, template or block"):
+        validate_templates(spec)
+
+
 def test_volume_names_of_a_task_share_one_budget() -> None:
     mounts = tuple(Mount(f"/{name}", name + "{{range 20000}}{{end}}") for name in "abc")
     assert list(expand_volume_names(make_spec(ContainerSpec("a", mounts=mounts)), ServiceId("sid"), Slot(1))) == ["a"]

@@ -23,6 +23,7 @@ from attrs import define, evolve, field
 from swarm.model.rules.containers import PATH_LENGTH_MAX
 from swarm.model.rules.limits import list_template_strings
 from swarm.model.specs import ContainerSpec, Mount, ProcessSpec, ServiceSpec
+from swarm.model.states import MountType
 from swarm.model.templates.context import build_sample_context
 from swarm.model.text.quote import truncate_input
 from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateLimitError, TemplateValue
@@ -52,6 +53,8 @@ _FIELDS_PER_BUDGET_STEP = 4
 _BUDGET_STEPS_PER_COMPARISON = 10
 """The number of budget steps that one `difflib` comparison costs."""
 _ROOT_FIELD_PATTERN = re.compile(r"\.(?:Service|Node|Task)\b")
+_REPETITION_PATTERN = re.compile(r"\{\{-?\s*(?:range|template|block)\b")
+"""Matches the actions that can make a template take more steps than it has characters."""
 
 
 def expand_spec(spec: ServiceSpec, values: Mapping[str, TemplateValue]) -> ServiceSpec:
@@ -274,6 +277,14 @@ class _CheckingExpander(_SpecExpander):
         expanded = Evaluator(template, self.values, NO_TABLES, self.budget).render_text()
         Checker(template, self.values, NO_TABLES, self._checker_budget).render()
         return expanded
+
+    def expand_mount(self, mount: Mount) -> Mount:
+        # The managers expand a volume's name for each slot whenever they plan, so it must be cheap for every slot.
+        if mount.type is MountType.VOLUME and _REPETITION_PATTERN.search(mount.source):
+            raise TemplateError(
+                f"source of mount {truncate_input(mount.target)}: a volume name cannot use range, template or block"
+            )
+        return _SpecExpander.expand_mount(self, mount)
 
 
 class _BasicExpander(_SpecExpander):
