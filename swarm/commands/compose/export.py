@@ -10,11 +10,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import yaml
+from attrs import evolve
 
 from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
+from swarm.commands.compose.deploy import UNLIMITED_SWAP_BYTES
 from swarm.commands.compose.gpus import export_gpu_request
 from swarm.commands.compose.routes import ROUTES_KEY, export_route
 from swarm.commands.compose.scaling import export_scaling_keys
+from swarm.commands.compose.stack import MTU_OPTION
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits
 from swarm.model.ids import ServiceId, Slot
@@ -38,12 +41,13 @@ from swarm.model.specs import (
     Port,
     Replicated,
     ReplicatedJob,
+    ResourceRequirements,
     Resources,
     ServiceSpec,
     StartCondition,
     UpdateConfig,
 )
-from swarm.model.states import FileKind, MountType, NetworkMode, PidMode
+from swarm.model.states import EndpointMode, FileKind, MountType, NetworkMode, PidMode
 from swarm.model.volumes.mounts import expand_volume_names, is_local_volume, parse_volume_group
 from swarm.model.volumes.replicas import ReplicationPolicy
 
@@ -114,6 +118,26 @@ def build_compose_file(
     return document
 
 
+def list_omitted_settings(stack: str, spec: ServiceSpec) -> list[str]:
+    """Return a description of each setting of the service that the exported file lacks."""
+    task, mode = spec.task, spec.mode
+    container = task.runtime if isinstance(task.runtime, ContainerSpec) else ContainerSpec("")
+    target = container.isolation.sidecar_target
+    is_omitted = {
+        # Docker's clients fill in the platforms by themselves, and `docker stack deploy` rejects the key `platform`.
+        "its platforms": bool(task.placement.platforms),
+        "its registry credentials": bool(container.registry_auth),
+        "its delay for replacing tasks on unreachable nodes": spec.replace_after_s is not None,
+        "its constant restart delay": task.restart.is_delay_chosen
+        and evolve(task.restart, is_delay_chosen=False).has_backoff,
+        "its limit on concurrent tasks": isinstance(mode, ReplicatedJob)
+        and mode.max_concurrent < mode.total_completions,
+        f"its use of the network of {target}": bool(target) and not target.startswith(f"{stack}_"),
+        **{f"its dependency on {it.service}": not it.service.startswith(f"{stack}_") for it in spec.after},
+    }
+    return [setting for setting, omitted in is_omitted.items() if omitted]
+
+
 def _strip_stack_prefix(stack: str, name: str) -> str:
     return name.removeprefix(f"{stack}_")
 
@@ -140,10 +164,18 @@ def _escape_dollars(value: Any) -> Any:
 def _export_network(stack: str, name: str, network: Network | None) -> YamlMapping:
     if network is None or network.labels.get(STACK_LABEL) != stack:
         return {"external": True, "name": name}
-    return {
-        "driver": "overlay",
-        **_drop_empty({"labels": _strip_stack_label(network.labels), "internal": network.is_internal or None}),
-    }
+    options = {MTU_OPTION: str(network.mtu or ""), "encrypted": "true" if network.is_encrypted else ""}
+    # The subnets are left out: a stored network does not record whether the user or the cluster chose them.
+    return _drop_empty(
+        {
+            "driver": "overlay",
+            "driver_opts": _drop_empty(options),
+            "labels": _strip_stack_label(network.labels),
+            "internal": network.is_internal or None,
+            "attachable": network.is_attachable or None,
+            "enable_ipv6": bool(network.subnet_ipv6) or None,
+        }
+    )
 
 
 def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
@@ -190,7 +222,6 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
     container, task = spec.task.runtime, spec.task
     if not isinstance(container, ContainerSpec):
         raise ValueError(f"service {spec.name} does not run a container, so a Compose file cannot describe it")
-    is_on_host = container.network is NetworkMode.HOST
     default_alias = _strip_stack_prefix(stack, spec.name)  # Deploying the file adds this alias automatically.
     networks = {
         _strip_stack_prefix(stack, use.name): _drop_empty(
@@ -230,6 +261,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
             "dns_opt": container.dns_options,
             "pid": "host" if container.pid is PidMode.HOST else None,
             "oom_score_adj": container.oom_score_adj or None,
+            "memswap_limit": _export_swap_limit(task.resources),
             "privileged": container.isolation.privileged or None,
             "ipc": container.isolation.ipc,
             "userns_mode": container.isolation.userns,
@@ -239,7 +271,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
             "logging": None if driver is None else _drop_empty({"driver": driver.name, "options": driver.options}),
             "secrets": [_export_file_reference(use) for use in task.files if use.kind is FileKind.SECRET],
             "configs": [_export_file_reference(use) for use in task.files if use.kind is FileKind.CONFIG],
-            "network_mode": ("host" if is_on_host else "bridge") if not networks else None,
+            "network_mode": _export_network_mode(stack, container) if not networks else None,
             "networks": networks,
             "ports": [_export_port(port) for port in spec.ports],
             ROUTES_KEY: [export_route(route) for route in spec.routes],
@@ -254,6 +286,22 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
             **export_scaling_keys(spec),
         }
     )
+
+
+def _export_network_mode(stack: str, container: ContainerSpec) -> str:
+    """Return the `network_mode` of a container that joins no cluster network."""
+    if container.network is NetworkMode.HOST:
+        return "host"
+    if target := container.isolation.sidecar_target:
+        return f"service:{_strip_stack_prefix(stack, target)}" if target.startswith(f"{stack}_") else "bridge"
+    return container.isolation.network_of or "bridge"
+
+
+def _export_swap_limit(resources: ResourceRequirements) -> int | None:
+    """Return `memswap_limit`, which is memory plus swap, or -1 for unlimited swap."""
+    if resources.swap_bytes is None:
+        return None
+    return -1 if resources.swap_bytes == UNLIMITED_SWAP_BYTES else resources.limits.memory_bytes + resources.swap_bytes
 
 
 def _format_duration(seconds: float | None) -> str | None:
@@ -353,7 +401,7 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
     return _drop_empty(
         {
             **mode,
-            "endpoint_mode": str(spec.endpoint_mode),
+            "endpoint_mode": None if spec.endpoint_mode is EndpointMode.AUTO else str(spec.endpoint_mode),
             "labels": {key: value for key, value in spec.labels.items() if key not in (STACK_LABEL, STACK_IMAGE_LABEL)},
             "placement": _drop_empty(
                 {

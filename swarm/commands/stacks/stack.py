@@ -12,7 +12,7 @@ from swarm.commands.common.backup_coverage import fetch_covered_volumes, fetch_v
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import WaitOptions, wait_for_service
-from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
+from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.files import load_compose_files as read_files
 from swarm.commands.compose.source.paths import resolve_paths
@@ -221,6 +221,9 @@ def export(context: Context, name: str) -> None:
             output.note(
                 f"note: the file does not include the contents of {kind}s: create {names} before you deploy the file"
             )
+    for spec in services:
+        if omitted := ", ".join(list_omitted_settings(name, spec)):
+            output.note(f"note: the file describes service {spec.name} without {omitted}")
     context.show(tree, [spec.name for spec in services], lambda: output.write(dump_compose_yaml(tree)))
 
 

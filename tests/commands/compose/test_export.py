@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
+from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
@@ -13,18 +13,24 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network
 from swarm.model.specs import (
     ContainerSpec,
+    Dependency,
     Global,
     GlobalJob,
+    Isolation,
     LogDriver,
     Mount,
     NetworkAttachment,
+    Placement,
+    Platform,
     ProcessSpec,
     ReplicatedJob,
+    RestartPolicy,
     ServiceMode,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.states import EndpointMode, NetworkMode
+from tests.commands.compose.test_syntax_variants import stack_of
 from tests.docker_api.fields.test_service import FULL, NAMES
 
 OWN = {STACK_LABEL: "shop"}
@@ -83,3 +89,48 @@ def test_export_marks_foreign_network_external_and_rejects_process_service() -> 
     assert tree["networks"] == {"front": {"external": True, "name": "front"}}
     with pytest.raises(ValueError, match="service p does not run a container"):
         build_compose_file("shop", [ServiceSpec("p", TaskSpec(ProcessSpec(("true",))))], [])
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "mem_limit: 1g",
+        "mem_limit: 1g, memswap_limit: 1g",
+        "mem_limit: 1g, memswap_limit: 3g",
+        "mem_limit: 1g, memswap_limit: -1",
+        "network_mode: none",
+        "network_mode: 'service:db'",
+        "network_mode: 'container:vpn'",
+    ],
+)
+def test_export_leaves_the_task_spec_unchanged(keys: str) -> None:
+    services = stack_of(f"services: {{web: {{image: nginx, {keys}}}, db: {{image: redis}}}}").services
+    assert round_trip(*services).services[0].task == services[0].task
+    assert list_omitted_settings("shop", services[0]) == []
+
+
+def test_network_options_survive_round_trip() -> None:
+    network = Network(
+        "shop_back", 1, "10.64.0.0/16", OWN, mtu=1400, is_encrypted=True, is_attachable=True, subnet_ipv6="fd12::/64"
+    )
+    (found,) = round_trip(make_full_spec(), networks=(network,)).networks
+    assert (found.mtu, found.is_encrypted, found.is_attachable, found.has_ipv6) == (1400, True, True, True)
+
+
+def test_settings_that_the_file_lacks_are_listed() -> None:
+    container = ContainerSpec("nginx", registry_auth="x", isolation=Isolation(network_of="service:vpn"))
+    task = TaskSpec(
+        container, restart=RestartPolicy(is_delay_chosen=True), placement=Placement(platforms=(Platform("arm64"),))
+    )
+    spec = ServiceSpec(
+        "shop_a", task, ReplicatedJob(1, 3), replace_after_s=9, after=(Dependency("db"), Dependency("shop_b"))
+    )
+    assert list_omitted_settings("shop", spec) == [
+        "its platforms",
+        "its registry credentials",
+        "its delay for replacing tasks on unreachable nodes",
+        "its constant restart delay",
+        "its limit on concurrent tasks",
+        "its use of the network of vpn",
+        "its dependency on db",
+    ]
