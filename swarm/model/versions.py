@@ -168,6 +168,8 @@ GPU_VENDORS_VERSION = 12
 """The version that added the vendors and capabilities of GPUs, and CDI devices. An older node can still run a task that
 only asks for NVIDIA, because the leader chooses its GPUs.
 """
+CPUSET_VERSION = 12
+"""The version that added CPU sets. An older manager would drop the set, and an older node would use all of its CPUs."""
 VERSION = CRON_INTERVALS_VERSION
 """The protocol version of this release, which each node reports. All features that have not been released yet share the
 highest version number.
@@ -180,6 +182,8 @@ def compute_task_version(task: TaskSpec) -> int:
     """Return the lowest protocol version that supports everything in a task spec."""
     # The features are tested from newest to oldest, so the first match is the highest version.
     runtime = task.runtime
+    if type(runtime) is ContainerSpec and runtime.cpuset:
+        return CPUSET_VERSION
     if type(runtime) is ContainerSpec and any(
         mount.type is MountType.CLUSTER and mount.subpath for mount in runtime.mounts
     ):
@@ -206,6 +210,10 @@ def compute_task_version(task: TaskSpec) -> int:
         return PROCESS_HEALTH_VERSION
     is_new = task.files or task.networks or (type(runtime) is ContainerSpec and runtime.security_opt)
     return FILES_AND_NETWORKS_VERSION if is_new else FIRST_PROTOCOL_VERSION
+
+
+def _has_cpuset(spec: ServiceSpec) -> bool:
+    return type(spec.task.runtime) is ContainerSpec and bool(spec.task.runtime.cpuset)
 
 
 def _uses_newer_volume_feature(mount: Mount) -> bool:
@@ -305,6 +313,8 @@ def _compute_field_version(message: object) -> int:
         return _compute_settings_version(settings)
     if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
         # Every leader that supports stack releases understands the fields that are not checked here.
+        if any(map(_has_cpuset, declaration.services)):
+            return CPUSET_VERSION
         if any(volume.file_owner for volume in declaration.volumes):
             return CSI_DIRECTORIES_VERSION
         if declaration.backups:
@@ -432,6 +442,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, RELEASES_VERSION)
             if isinstance(change.object, StackPart) and any(spec.routes for spec in change.object.content.services):
                 version = max(version, ROUTES_VERSION)
+            if isinstance(change.object, StackPart) and any(map(_has_cpuset, change.object.content.services)):
+                version = max(version, CPUSET_VERSION)
             if isinstance(change.object, StackPart) and change.object.content.backups:
                 version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, StackPart):

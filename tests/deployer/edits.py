@@ -222,6 +222,7 @@ VALUES: dict[str, tuple[Any, ...]] = {
     ),
     "ContainerSpec.ulimits": ("nofile=1024", "rtprio=99", "rtprio=0:99", "nice=40", "rtprio=-1"),
     "ContainerSpec.oom_score_adj": (-1000, -1, 500),
+    "ContainerSpec.cpuset": ("0", "0-1,3"),
     "ContainerSpec.devices": ("/dev/sda:/dev/sda:rwm",),
     "Isolation.ipc": ("host", "private", "container:blog_web.1"),
     "Isolation.userns": ("host",),

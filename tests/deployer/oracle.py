@@ -50,7 +50,7 @@ HARMLESS_KEYS = frozenset((
 ))  # fmt: skip
 HARMLESS_HOST_KEYS = frozenset((
     "RestartPolicy", "Memory", "MemorySwap", "CpuPeriod", "CpuQuota", "PidsLimit", "ReadonlyRootfs", "Init", "GroupAdd",
-    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts", "PortBindings",
+    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts", "PortBindings", "CpusetCpus",
 ))  # fmt: skip
 """The `HostConfig` keys that grant no access. `PortBindings` is evaluated with the spec's ports, which include those of
 the routing mesh.

@@ -124,6 +124,7 @@ CONTAINER: Final = COMMON | {
     "dns_search": [("a", "b"), ("b", "a"), ()],
     "dns_options": [("timeout:2", "rotate"), ("rotate", "timeout:2"), ("rotate",), ()],
     "oom_score_adj": [0, 5],
+    "cpuset": ["", "0", "0-1"],
     "isolation": [Isolation(), Isolation(privileged=True), Isolation(ipc="host"), Isolation(gpus="all")],
     "devices": [("/dev/a:/dev/a:rwm", "/dev/b:/dev/c:r"), ("/dev/b:/dev/c:r", "/dev/a:/dev/a:mrw"), ("/dev/a:/dev/a:r",), ()],
 }  # fmt: skip

@@ -346,7 +346,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.ContainerSpec: _build_field_rules(
         "image command args env dir user groups hostname labels mounts network stop_signal stop_grace_s tty "
         "open_stdin read_only init hosts cap_add cap_drop sysctls ulimits health security_opt pid dns dns_search "
-        "dns_options oom_score_adj devices isolation",
+        "dns_options oom_score_adj devices isolation cpuset",
         registry_auth=_mask_registry_credentials,
     ),
     specs.Mount: _build_field_rules(

@@ -261,6 +261,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
             "dns_opt": container.dns_options,
             "pid": "host" if container.pid is PidMode.HOST else None,
             "oom_score_adj": container.oom_score_adj or None,
+            "cpuset": container.cpuset,
             "memswap_limit": _export_swap_limit(task.resources),
             "privileged": container.isolation.privileged or None,
             "ipc": container.isolation.ipc,

@@ -108,6 +108,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             mem_reservation="as `deploy.resources.reservations.memory`",
             memswap_limit="memory and swap together; with only a memory limit, the same amount of swap is allowed; "
             "`-1` for unlimited swap",
+            cpuset="the CPUs that tasks may use, as in `0-3,8`; they are not reserved, and a task fails on a node that "
+            "lacks one of them, so add a placement constraint if nodes differ",
             pids_limit="as `deploy.resources.limits.pids`",
             scale="as `deploy.replicas`",
             restart="applies unless there is a `deploy.restart_policy`",
@@ -163,7 +165,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "external_links", "connect both services to an external network", is_ignored_by_docker_swarm=True
         ),
         **_mark_rejected("volumes_from", "list the volumes in this service"),
-        **_mark_rejected("cpu_count cpu_percent cpuset", "use deploy.resources.limits.cpus"),
+        **_mark_rejected("cpu_count cpu_percent", "use deploy.resources.limits.cpus"),
         **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
         **_mark_rejected(
             "pre_start", "make each step a service, and wait for it with `condition: service_completed_successfully`"

@@ -162,6 +162,7 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
         sysctls=fields["sysctls"].read_mapping(),
         ulimits=_parse_ulimits(fields["ulimits"]),
         health=_parse_healthcheck(fields["healthcheck"]),
+        cpuset=fields["cpuset"].text(),
         oom_score_adj=fields["oom_score_adj"].number(),
         isolation=replace_gpu_request(_parse_isolation(fields), requests.gpus),
     )

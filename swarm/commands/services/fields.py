@@ -108,6 +108,7 @@ def _build_container_fields(runtime: ContainerSpec, networks: str) -> Iterable[t
     yield "Groups", ", ".join(runtime.groups)
     yield "Capabilities", ", ".join([*(f"+{cap}" for cap in runtime.cap_add), *(f"-{cap}" for cap in runtime.cap_drop)])
     yield "Security", ", ".join(option[:SECURITY_OPTION_CHARS_MAX] for option in runtime.security_opt)
+    yield "CPU set", runtime.cpuset
     yield "Devices", ", ".join(runtime.devices)
     yield "Sysctls", ", ".join(format_labels(runtime.sysctls))
     yield "Ulimits", ", ".join(runtime.ulimits)

@@ -203,6 +203,8 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
         host["ConsoleSize"] = [workload.one_off.rows, workload.one_off.columns]
     if spec.read_only:
         host["ReadonlyRootfs"] = True
+    if spec.cpuset:
+        host["CpusetCpus"] = spec.cpuset
     if spec.oom_score_adj:
         host["OomScoreAdj"] = spec.oom_score_adj
     if spec.init is not None:

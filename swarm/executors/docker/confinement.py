@@ -32,7 +32,7 @@ _UNPRIVILEGED_KEYS = frozenset({
 })  # fmt: skip
 _UNPRIVILEGED_HOST_KEYS = frozenset({
     "RestartPolicy", "Memory", "MemorySwap", "CpuPeriod", "CpuQuota", "PidsLimit", "ReadonlyRootfs", "Init", "GroupAdd",
-    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts", "ConsoleSize",
+    "CapDrop", "Dns", "DnsSearch", "DnsOptions", "ExtraHosts", "ConsoleSize", "CpusetCpus",
 })  # fmt: skip
 
 

@@ -250,7 +250,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     },
     ContainerSpec: {
         **allow_fields("image command args env dir user groups hostname stop_signal stop_grace_s tty open_stdin"),
-        **allow_fields("read_only init hosts cap_drop registry_auth dns dns_search dns_options"),
+        **allow_fields("read_only init hosts cap_drop registry_auth dns dns_search dns_options cpuset"),
         **dict.fromkeys(("mounts", "health", "isolation"), NESTED_FIELDS_RULE),
         "labels": LABELS_RULE,
         "network": require_privilege("--network", Privilege.HOST_NAMESPACES),

@@ -21,6 +21,7 @@ from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
 from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
 from swarm.model.rules.containers import find_container_setting_problems, find_log_driver_problems
+from swarm.model.rules.cpuset import find_cpuset_problems
 from swarm.model.rules.ingress_settings import find_ingress_settings_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
@@ -197,6 +198,8 @@ def _check_task(task: TaskSpec) -> Iterator[str]:
     yield from _check_resources("reservation", task.resources.reservations, MEMORY_MIN_BYTES)
     if task.resources.pids_limit < 0:
         yield f"pids limit is {task.resources.pids_limit}; it must be positive, or 0 for no limit"
+    if isinstance(task.runtime, ContainerSpec):
+        yield from find_cpuset_problems(task.runtime.cpuset)
     swap = task.resources.swap_bytes
     if swap is not None and (swap < 0 or not task.resources.limits.memory_bytes):
         yield "swap limit is negative" if swap < 0 else "a swap limit needs a memory limit; add --limit-memory"

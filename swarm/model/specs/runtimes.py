@@ -166,6 +166,8 @@ class ContainerSpec:
     or as a CDI name, such as `nvidia.com/gpu=all`.
     """
     isolation: Isolation = Isolation()
+    cpuset: str = ""
+    """The node's CPUs on which the container may run, as in `0-3,8`, or empty for all. They are not reserved."""
 
 
 @union_tag(3)

@@ -74,7 +74,7 @@ VALUES: dict[str, str] = {
         secrets: [theirs], configs: [own], networks: [n],
         label_file: vars.env, cpu_quota: 5000, cpu_period: 5000,
         env_file: vars.env, extra_hosts: ['a:10.0.0.1'], platform: linux/arm64/v8, profiles: [debug], cpus: .5, mem_limit: 64m,
-        memswap_limit: 64m,
+        memswap_limit: 64m, cpuset: 0-1,
         mem_reservation: 64m, pids_limit: 9, scale: 2, restart: no, shm_size: 64m, ports: ['80:80'], network_mode: host,
         dns: 192.0.2.53, dns_search: [a.example], dns_opt: ['timeout:1'], pid: host, oom_score_adj: 9,
         devices: [/dev/fuse], privileged: true, ipc: host, uts: host, userns_mode: host, cgroup: host, runtime: runsc, gpus: all,
