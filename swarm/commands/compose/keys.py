@@ -141,6 +141,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
             **dict.fromkeys(("cpu_quota", "cpu_period"), "the quota divided by the period is used as `cpus`"),
+            volumes_from="copies the [named volumes and bind mounts](#volumes-of-another-service) of a service in the file",
             links="the service starts after the linked services, but does not restart with them; an alias is ignored; "
             "both cause a warning",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, tasks "
@@ -164,7 +165,6 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_rejected(
             "external_links", "connect both services to an external network", is_ignored_by_docker_swarm=True
         ),
-        **_mark_rejected("volumes_from", "list the volumes in this service"),
         **_mark_rejected("cpu_count cpu_percent", "use deploy.resources.limits.cpus"),
         **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
         **_mark_rejected(

@@ -44,7 +44,7 @@ def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> 
     including the validation errors that the leader would report.
     """
     spec = _parse_spec(element, key, scope)
-    for problem in _validate_spec(spec):
+    for problem in validate_spec(spec):
         cause = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
         # An error that is already recorded here left a placeholder value, which may be what caused this problem.
         if not cause.is_refused:
@@ -52,7 +52,7 @@ def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> 
     return spec
 
 
-def _validate_spec(spec: ServiceSpec) -> list[str]:
+def validate_spec(spec: ServiceSpec) -> list[str]:
     """Return the validation errors for which the leader would reject the spec."""
     problems = find_spec_problems(spec)
     try:
@@ -64,7 +64,7 @@ def _validate_spec(spec: ServiceSpec) -> list[str]:
 
 def _still_has_problem(problem: str, element: ComposeValue, key: str, scope: ComposeScope, value: Value) -> bool:
     """Return True if the service still has `problem` when its definition is replaced by `value`."""
-    return problem in _validate_spec(
+    return problem in validate_spec(
         _parse_spec(evolve(element, value=value, findings=ComposeDiagnostics()), key, scope)
     )
 

@@ -28,6 +28,7 @@ from swarm.commands.compose.volumes import (
     parse_cluster_spec,
     parse_replication,
 )
+from swarm.commands.compose.volumes_from import inherit_volumes
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, NetworkSpec, find_subnet_problem
 from swarm.model.labels import STACK_LABEL
@@ -135,7 +136,7 @@ def read_stack(
         completed=order.find_awaited_jobs(services),
     )
     ordered = order.drop_stopped_dependencies(
-        [build_service_spec(element, key, scope) for key, element in services.items()]
+        inherit_volumes(services, [build_service_spec(element, key, scope) for key, element in services.items()])
     )
     if not findings.problems:
         ordered = order.break_dependency_cycles(
