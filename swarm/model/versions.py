@@ -212,10 +212,6 @@ def compute_task_version(task: TaskSpec) -> int:
     return FILES_AND_NETWORKS_VERSION if is_new else FIRST_PROTOCOL_VERSION
 
 
-def _has_cpuset(spec: ServiceSpec) -> bool:
-    return type(spec.task.runtime) is ContainerSpec and bool(spec.task.runtime.cpuset)
-
-
 def _uses_newer_volume_feature(mount: Mount) -> bool:
     is_new = (
         mount.type is MountType.CLUSTER
@@ -312,14 +308,7 @@ def _compute_field_version(message: object) -> int:
     if isinstance(settings, ClusterSettings):
         return _compute_settings_version(settings)
     if isinstance(declaration := getattr(message, "declaration", None), StackDeclaration):
-        # Every leader that supports stack releases understands the fields that are not checked here.
-        if any(map(_has_cpuset, declaration.services)):
-            return CPUSET_VERSION
-        if any(volume.file_owner for volume in declaration.volumes):
-            return CSI_DIRECTORIES_VERSION
-        if declaration.backups:
-            return BACKUPS_VERSION
-        return ROUTES_VERSION if any(service.routes for service in declaration.services) else FIRST_PROTOCOL_VERSION
+        return _compute_stack_version(declaration)
     if isinstance(spec, CsiVolumeSpec):
         return _compute_csi_volume_version(spec)
     if hasattr(getattr(message, "wanted", None), "port"):  # an exec request that forwards a port
@@ -338,6 +327,16 @@ def _compute_field_version(message: object) -> int:
         return IPV6_NETWORKS_VERSION
     is_new = getattr(message, "is_internal", False) or getattr(message, "mtu", 0)  # a request that creates a network
     return NETWORK_OPTIONS_VERSION if is_new else FIRST_PROTOCOL_VERSION
+
+
+def _compute_stack_version(declaration: StackDeclaration) -> int:
+    """Return the lowest protocol version that a manager needs for a stack, beyond its support for stack releases."""
+    versions = [
+        *map(_compute_manager_version, declaration.services),
+        *map(_compute_csi_volume_version, declaration.volumes),
+        BACKUPS_VERSION if declaration.backups else FIRST_PROTOCOL_VERSION,
+    ]
+    return max((version for version in versions if version > RELEASES_VERSION), default=FIRST_PROTOCOL_VERSION)
 
 
 def _compute_settings_version(settings: ClusterSettings) -> int:
@@ -440,14 +439,8 @@ def compute_transaction_version(transaction: Transaction) -> int:
                 version = max(version, _compute_csi_volume_version(change.object.spec))
             if isinstance(change.object, Stack | Release | StackPart):
                 version = max(version, RELEASES_VERSION)
-            if isinstance(change.object, StackPart) and any(spec.routes for spec in change.object.content.services):
-                version = max(version, ROUTES_VERSION)
-            if isinstance(change.object, StackPart) and any(map(_has_cpuset, change.object.content.services)):
-                version = max(version, CPUSET_VERSION)
-            if isinstance(change.object, StackPart) and change.object.content.backups:
-                version = max(version, BACKUPS_VERSION)
             if isinstance(change.object, StackPart):
-                version = max([version, *map(_compute_csi_volume_version, change.object.content.volumes)])
+                version = max(version, _compute_stack_version(change.object.content))
             if isinstance(change.object, StackPart) and any(
                 it.image_platforms for it in change.object.content.services
             ):

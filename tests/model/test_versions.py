@@ -8,8 +8,19 @@ from attrs import evolve
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
-from swarm.model.specs import Autoscale, ContainerSpec, CronSchedule, Dependency, Port, ServiceSpec, TaskSpec
-from swarm.model.states import EndpointMode, PublishMode
+from swarm.model.specs import (
+    Autoscale,
+    ContainerSpec,
+    CronSchedule,
+    Dependency,
+    Isolation,
+    Mount,
+    Port,
+    ServiceSpec,
+    TaskSpec,
+)
+from swarm.model.stacks import StackDeclaration, StackPart
+from swarm.model.states import EndpointMode, MountType, PublishMode
 from swarm.model.users import Quota
 from swarm.model.versions import (
     ACCESS_CONTROL_VERSION,
@@ -24,6 +35,7 @@ from swarm.model.versions import (
     compute_transaction_version,
 )
 from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.users import WriteUser
 
 SPEC = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", devices=("/dev/fuse:/dev/fuse:rwm",))))
@@ -85,3 +97,19 @@ def test_seconds_and_intervals_need_newer_managers_but_no_newer_nodes(times: str
     spec = evolve(SPEC, schedule=CronSchedule(times))
     assert (compute_message_version(CreateService(spec)) == CRON_INTERVALS_VERSION) is is_new
     assert compute_spec_version(spec) == DEVICES_VERSION
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        evolve(SPEC, schedule=CronSchedule("@every 5m")),
+        ServiceSpec("web", TaskSpec(ContainerSpec("app", isolation=Isolation(gpus=("all",), gpu_driver="amd")))),
+        ServiceSpec("web", TaskSpec(ContainerSpec("app", mounts=(Mount("/d", "d", MountType.CLUSTER, subpath="a"),)))),
+    ],
+    ids=["interval", "gpu driver", "subpath"],
+)
+def test_stack_needs_the_version_of_its_newest_service(spec: ServiceSpec) -> None:
+    declaration = StackDeclaration("shop", services=(SPEC, spec))
+    version = compute_message_version(CreateService(spec))
+    assert compute_message_version(DeployStack(declaration)) == version == 12
+    assert compute_transaction_version((Create(StackPart("p", declaration)),)) == version
