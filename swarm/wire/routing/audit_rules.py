@@ -280,8 +280,8 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
     control.service.history control.service.list control.service.progress control.service.why control.task.get
     control.task.list docker.connect doctor.examine drills.report examiner.examine files.get files.list files.read
-    images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
-    people.token.exchange
+    images.inspect_registry images.list images.origin images.resolve networks.get networks.list node.status node.unlock
+    people.list people.whoami people.token.exchange
     traffic.get traffic.logs
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
     routes.list routes.progress
