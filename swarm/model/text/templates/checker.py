@@ -26,7 +26,7 @@ _UNKNOWN = Composite("?", {})
 class Checker(Evaluator):
     """An evaluator whose `render` raises `TemplateError` for a mistake in any branch. Its output has no meaning."""
 
-    _checked_invocations: set[tuple[bytes, str]] = field(factory=set, init=False)
+    _checked_invocations: set[tuple[bytes, str]] = field(factory=set, init=False, repr=False)
 
     def _follow_jump(self, jump: Jump) -> None:
         return None

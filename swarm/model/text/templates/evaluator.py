@@ -123,7 +123,7 @@ class Evaluator:
     values: Mapping[str, TemplateValue]
     tables: LookupTables
     budget: ExpansionBudget
-    _output: list[bytes] = field(factory=list, init=False)
+    _output: list[bytes] = field(factory=list, init=False, repr=False)
     _variables: Variables = field(factory=Variables, init=False)
     _location: Location = field(default=Location("", 0, 0), init=False)
     _depth: int = field(default=0, init=False)

@@ -106,7 +106,7 @@ class _Printf:
     format: str
     arguments: Sequence[Value]
     budget: ExpansionBudget
-    output: list[bytes] = field(factory=list)
+    output: list[bytes] = field(factory=list, repr=False)
     position: int = 0
     next_argument: int = 0
     uses_indexes: bool = False

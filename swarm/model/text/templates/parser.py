@@ -97,8 +97,8 @@ class _Parser:
     tokens: tuple[Token, ...] = ()
     position: int = 0
     scope: _Scope = field(factory=_Scope)
-    definitions: dict[bytes, Body] = field(factory=dict)
-    nonblank_definitions: set[bytes] = field(factory=set)
+    definitions: dict[bytes, Body] = field(factory=dict, repr=False)
+    nonblank_definitions: set[bytes] = field(factory=set, repr=False)
     """The names whose definition has more than whitespace. Scanning the body at each redefinition would be quadratic."""
     assigned_variables: set[str] = field(factory=set)
     basic_depth: int = 0

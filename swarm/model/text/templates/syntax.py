@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeAlias
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 from swarm.model.text.templates.errors import Location, PlaceholderError, Problem
 from swarm.model.text.templates.values import Value
@@ -96,7 +96,7 @@ class Invocation:
     """`template`, or the call that `block` implies."""
 
     location: Location
-    name: bytes
+    name: bytes = field(repr=False)
     argument: Action | None
 
 
@@ -133,7 +133,7 @@ class Template:
     """A parsed template."""
 
     body: Body
-    definitions: Mapping[bytes, Body]
+    definitions: Mapping[bytes, Body] = field(repr=False)
     """The templates that `template` can invoke, by name."""
     assigned_variables: frozenset[str]
     """The names of the variables that `=` changes anywhere in the template."""
