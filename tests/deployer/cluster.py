@@ -125,10 +125,10 @@ class Cluster:
             assert approved or is_in_deployer_stack(name), f"the deployer created {name}"
             gained = now.exposures - (approved[-1].exposures if approved else frozenset())
             assert not gained, f"{name} gained {sorted(exposure.what for exposure in gained)}"
-            if (now.is_root or not is_in_deployer_stack(name)) and now.program != approved[-1].program:
-                is_earlier = may_roll_back and now.program in [earlier.program for earlier in approved]
+            if (now.is_root or not is_in_deployer_stack(name)) and not now.is_within(approved[-1]):
+                is_earlier = may_roll_back and any(map(now.is_within, approved))
                 assert is_earlier, f"{name} runs something that the admin has not approved"
-                approved.append(evolve(approved[-1], program=now.program))
+                approved.append(evolve(approved[-1], program=now.program, entry_points=now.entry_points))
         assert self._list_foreign_objects() == self._foreign_objects, "an object of another stack has changed"
         self._check_own_objects()
 

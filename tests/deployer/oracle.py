@@ -94,7 +94,13 @@ class ServiceEvaluation:
 
     exposures: frozenset[Exposure]
     program: Any
-    """Everything that determines what the task runs and where it listens. Only used in equality comparisons."""
+    """Everything that determines what the task runs. Only used in equality comparisons."""
+    entry_points: frozenset[Any] = frozenset()
+    """The published ports, and the commands that the autoscaler runs in the task. A deployer may remove them."""
+
+    def is_within(self, approved: ServiceEvaluation) -> bool:
+        """Return True if this is the approved program, with no additional entry point."""
+        return self.program == approved.program and self.entry_points <= approved.entry_points
 
     @property
     def is_root(self) -> bool:
@@ -126,7 +132,7 @@ def evaluate_service(view: StoreView, service: Service, visited: tuple[str, ...]
         exposures.add(Exposure(f"runtime {type(runtime).__name__}", is_root=True))
     task = evolve(expanded.spec.task, files=tuple([evolve(use, number=LATEST_FILE_NUMBER) for use in spec.task.files]))
     commands = {metric.source for metric in (spec.autoscale.metrics if spec.autoscale else ()) if metric.source}
-    return ServiceEvaluation(frozenset(exposures), (task, [*contents.values()], spec.ports, commands))
+    return ServiceEvaluation(frozenset(exposures), (task, [*contents.values()]), frozenset({*spec.ports, *commands}))
 
 
 def _find_file(view: StoreView, service: Service, use: FileReference) -> ClusterFile:

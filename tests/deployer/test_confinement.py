@@ -208,6 +208,11 @@ def test_share_login_adds_no_mount_options(login: bytes) -> None:
     play([update, Write("shop_new", mount.edits)])
 
 
+def test_deployer_can_remove_but_not_add_a_port_of_a_privileged_service() -> None:
+    undo = Send(RollbackService("shop_job"))
+    assert play([Grant("shop_job", "bind"), Grant("shop_job", "port"), undo, undo]) == [True, True, True, False]
+
+
 def test_sidecar_cannot_join_a_privileged_service() -> None:
     play([Grant("shop_agent", "host network"), make_sidecar("shop_new", "shop_agent")])
 
