@@ -120,8 +120,9 @@ def _make_archive(format: int) -> bytes:
     members = (
         (tarfile.DIRTYPE, "top", ""),
         (tarfile.REGTYPE, "top/old", ""),
-        (tarfile.DIRTYPE, "top/out", ""),
-        (tarfile.REGTYPE, "top/out/file", ""),
+        # `out` is a link in the target, which a directory may not replace. One mutation turns `our` into it.
+        (tarfile.DIRTYPE, "top/our", ""),
+        (tarfile.REGTYPE, "top/our/file", ""),
         (tarfile.SYMTYPE, "top/" + "l" * 120, "../outside"),
         (tarfile.LNKTYPE, "top/d/twin", "top/old"),
         (tarfile.FIFOTYPE, "top/fifo", ""),
