@@ -185,6 +185,11 @@ def test_rollback_does_not_restore_a_login_that_was_revoked_with_another_change(
     play([Write("shop_web", (NEW_IMAGE,)), Grant("shop_web", "login"), Revoke("shop_web"), rollback])
 
 
+def test_rollback_does_not_restore_a_login_that_the_admins_latest_change_left_out() -> None:
+    drop, restore = (Send(RollbackService("shop_web", RevisionNumber(number))) for number in (1, 2))
+    assert play([Grant("shop_web", "login"), drop, Grant("shop_web", "port"), restore]) == [True, True, True, False]
+
+
 def test_deployer_can_roll_back_her_own_move_to_another_registry() -> None:
     move = Write("shop_web", (Edit("task.runtime.image", "other.example/app"),))
     assert all(play([Grant("shop_web", "login"), move, Send(RollbackService("shop_web"))]))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache
 from ipaddress import IPv4Network, ip_address
-from itertools import pairwise
+from itertools import takewhile
 
 from attrs import evolve
 
@@ -14,7 +14,7 @@ from swarm.model.access.privileges import Requirement, subtract_granted
 from swarm.model.access.table import SIDECAR_OPTION, SPEC_ALLOW_LIST
 from swarm.model.addresses.subnets import DEFAULT_ADDRESS_POOLS, LARGE_SUBNET_PREFIX_LENGTH
 from swarm.model.hidden import get_registry_auth
-from swarm.model.ids import ServiceId
+from swarm.model.ids import ServiceId, is_id
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
@@ -176,19 +176,25 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
 
 
 def is_registry_login_revoked(view: StoreView, name: str, earlier: ServiceSpec) -> bool:
-    """Return True if the registry login of `earlier` was removed from the service by someone other than a deployer.
+    """Return True if an admin has written the service without any registry login since it last had that of `earlier`.
 
     The allow-list cannot tell, since deployers may supply logins of their own. A deployer's update also drops the login
     when it changes the registry, and such an update must remain reversible.
     """
     service, login = view.get_service_by_name(name), get_registry_auth(earlier)
-    if service is None or view.cluster is None or login in ("", get_registry_auth(service.spec)):
+    if service is None or not login:
         return False
-    deployers = {f"{USER_PREFIX}{user.name}" for user in view.cluster.people if user.access is UserRole.DEPLOYER}
-    return any(
-        get_registry_auth(before.spec) == login and not get_registry_auth(after.spec) and after.author not in deployers
-        for before, after in pairwise(view.revisions_of(service.id))
-    )
+    newest_first = reversed(list(view.revisions_of(service.id)))
+    later = takewhile(lambda revision: get_registry_auth(revision.spec) != login, newest_first)
+    return any(not get_registry_auth(revision.spec) and _is_admin_author(view, revision.author) for revision in later)
+
+
+def _is_admin_author(view: StoreView, author: str) -> bool:
+    """Return True if a revision's author is neither a deployer nor a planner. An operator on a node is an admin."""
+    users = () if view.cluster is None else view.cluster.people
+    if any(user.access is UserRole.DEPLOYER and author == f"{USER_PREFIX}{user.name}" for user in users):
+        return False
+    return USER_PREFIX in author or is_id(author)
 
 
 def describe_image_refusal(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> str:
