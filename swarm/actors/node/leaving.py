@@ -24,6 +24,7 @@ from swarm.ca.identity import PeerRole
 from swarm.model.states import Role
 from swarm.runtime.errors import ActorDied, AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
+from swarm.wire.authorize import NODE_REMOVED_MESSAGE
 from swarm.wire.messages.control import GetNode, UpdateNode
 from swarm.wire.messages.node import LeaveProgress
 
@@ -153,12 +154,18 @@ class LeaveOperation:
     async def _request_node_removal(self, timeout_s: float) -> None:
         """Ask a manager to delete this node's record. A node that was just demoted has to find another manager first."""
         give_up_at = trio.current_time() + timeout_s
+        may_have_been_sent = False
         while True:
             changed = self.news()
             try:
                 await self.agent.ask(LeaveSession(), timeout_s=REQUEST_TIMEOUT_S)
                 return
             except SwarmError as error:
+                # The removal closes this node's connections, which can happen before the reply is sent.
+                is_removed = NODE_REMOVED_MESSAGE in error.text
+                if is_removed and may_have_been_sent:
+                    return
+                may_have_been_sent = not is_removed
                 if error.code not in RETRYABLE_SESSION_ERRORS or trio.current_time() >= give_up_at:
                     raise
             with trio.move_on_after(LEAVE_NOTICE_RETRY_DELAY_S):
