@@ -31,7 +31,7 @@ LookupTables: TypeAlias = "Mapping[str, Mapping[str, str]]"
 NO_TABLES: LookupTables = {}
 ENV_FUNCTION_NAME = "env"
 NO_VALUE = b"<no value>"
-"""What Go prints for a placeholder whose value is nil."""
+"""The text that Go prints for a placeholder whose value is nil."""
 
 _JOIN_USAGE = '`join` takes a separator and strings, as in {{join "-" .Service.Name .Task.Slot}}'
 _INDEX_USAGE = '`index` takes a map and a key, as in {{index .Service.Labels "name"}}, or a string and a position'

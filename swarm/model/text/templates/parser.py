@@ -41,7 +41,7 @@ from swarm.model.text.templates.values import decode_text, encode_text
 NESTING_DEPTH_MAX = 32
 """The maximum nesting depth of blocks, and of parentheses. It keeps the recursion within Python's limit."""
 _BASIC_NESTING_DEPTH_MAX = 16
-"""The same limit on older nodes, which also count each `else if` as one level."""
+"""The nesting limit on older nodes, which also count each `else if` as one level."""
 
 _MAIN_TEMPLATE_NAME = b"expansion"
 """SwarmKit's name for the whole template, by which it can invoke or define itself."""

@@ -27,7 +27,7 @@ from swarm.model.store.view import StoreView
 
 @frozen
 class ControllerNeed:
-    """What a pending CSI call requires of the controller that serves it."""
+    """The requirements that a controller must meet to serve a pending CSI call."""
 
     driver: str
     is_attachment: bool
