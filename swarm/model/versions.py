@@ -16,6 +16,9 @@ from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificat
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.cron.crontab import has_seconds_or_interval
 from swarm.model.failures import TaskFailure
+from swarm.model.features import VERSION as VERSION
+from swarm.model.features import Reader
+from swarm.model.gates import compute_version
 from swarm.model.gpus import NVIDIA, is_cdi_name
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.one_off import OneOffSpec
@@ -170,10 +173,6 @@ only asks for NVIDIA, because the leader chooses its GPUs.
 """
 CPUSET_VERSION = 12
 """The version that added CPU sets. An older manager would drop the set, and an older node would use all of its CPUs."""
-VERSION = CRON_INTERVALS_VERSION
-"""The protocol version of this release, which each node reports. All features that have not been released yet share the
-highest version number.
-"""
 
 _DEFAULT_ISOLATION = Isolation()
 
@@ -238,7 +237,7 @@ def compute_spec_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a node needs in order to support the service's task spec, its published
     ports and the routing mesh ports of its routes.
     """
-    version = compute_task_version(spec.task)
+    version = max(compute_task_version(spec.task), compute_version(spec, Reader.NODE))
     if any(route.port for route in spec.routes):
         return max(version, ROUTES_VERSION)
     if spec.at_most_one:
@@ -250,7 +249,7 @@ def compute_spec_version(spec: ServiceSpec) -> int:
 
 def _compute_manager_version(spec: ServiceSpec) -> int:
     """Return the lowest protocol version that a manager needs in order to store the whole spec."""
-    version = compute_spec_version(spec)
+    version = max(compute_spec_version(spec), compute_version(spec, Reader.MANAGER))
     if type(spec.task.runtime) is ContainerSpec and spec.task.runtime.isolation.gpu_driver:
         return max(version, GPU_VENDORS_VERSION)
     if spec.schedule and has_seconds_or_interval(spec.schedule.times):
@@ -372,7 +371,7 @@ def _compute_volume_version(volume: Volume) -> int:
 
 def compute_transaction_version(transaction: Transaction) -> int:
     """Return the lowest protocol version that a manager needs in order to apply the transaction."""
-    version = FIRST_PROTOCOL_VERSION
+    version = compute_version(transaction, Reader.STORE)
     for change in transaction:
         if isinstance(change, AppendAudit):
             version = max(version, ACCESS_CONTROL_VERSION)

@@ -45,6 +45,7 @@ from swarm.model.store.service_index import PendingTasks, ServiceIndex, ServiceS
 from swarm.model.store.sharing import SharedSpecs
 from swarm.model.store.stack_table import StackTable
 from swarm.model.store.usage_totals import NO_USAGE, NodeTaskTotals, RevisionEntry
+from swarm.model.store.version_table import VersionTable
 from swarm.model.store.volume_table import VolumeTable
 from swarm.model.volumes.csi import CsiVolume
 
@@ -81,6 +82,7 @@ class StoreTables:
         "published", "routes",
         "shared",
         "stacks",
+        "versions",
         "volumes",
     )  # fmt: skip
 
@@ -96,6 +98,7 @@ class StoreTables:
         self.networks = NetworkTable()
         self.published = PublishedPortTable()
         self.routes = RouteTable()
+        self.versions = VersionTable()
         self.volumes = VolumeTable()
         self.stacks = StackTable()
         self._cluster: Cluster | None = None
@@ -288,6 +291,7 @@ class StoreTables:
     def _put_node(self, before: Node | None, after: Node | None) -> None:
         self._update_hostname_counts(before, after)
         self.audit.put_node(before, after)
+        self.versions.put_node(before, after)
         self.images.put_node(before, after)
         self.files.put_node(before, after)
         self.gpus.put_node(before, after)

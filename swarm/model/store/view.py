@@ -27,6 +27,7 @@ from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.route_table import RouteTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.stack_table import StackTable
+from swarm.model.store.version_table import VersionTable
 from swarm.model.store.volume_table import VolumeTable
 
 
@@ -41,6 +42,11 @@ class StoreView(Protocol):
     @property
     def cluster(self) -> Cluster | None:
         """The cluster object, or None until the first leader has created it."""
+        ...
+
+    @property
+    def versions(self) -> VersionTable:
+        """The protocol versions of the Raft members, which decide the features that the cluster can use."""
         ...
 
     @property

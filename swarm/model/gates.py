@@ -1,0 +1,85 @@
+"""Computes the protocol version that a value needs, by walking the gates that its classes declare (`features.py`).
+
+The walk of each class is planned once, from its field types. It skips the fields that cannot contain a gate, and those
+that have their default value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from typing import Any, NamedTuple, get_args
+
+import attrs
+
+from swarm.model.codec.plain_class import get_default_factory, get_stored_fields
+from swarm.model.features import CLASS_GATES, UNGATED, Gate, Reader
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
+
+
+class _FieldPlan(NamedTuple):
+    name: str
+    default: object
+    gates: tuple[Gate, ...]
+    has_nested_gates: bool
+
+
+def compute_version(value: Any, reader: Reader) -> int:
+    """Return the lowest protocol version with which `reader` understands an attrs object or a collection of them."""
+    return int(_raise_version(FIRST_PROTOCOL_VERSION, value, reader))
+
+
+def _raise_version(version: int, value: Any, reader: Reader) -> int:
+    cls: type = type(value)
+    if cls in (tuple, list, frozenset, dict):
+        for item in value.values() if cls is dict else value:
+            version = _raise_version(version, item, reader)
+        return version
+    class_gates, fields = _plan_walk(cls, reader)
+    if class_gates:
+        version = _apply_gates(version, value, class_gates)
+    for name, default, gates, has_nested_gates in fields:
+        item = getattr(value, name)
+        if item is default:
+            continue
+        if gates and item != default:
+            version = _apply_gates(version, item, gates)
+        if has_nested_gates:
+            version = _raise_version(version, item, reader)
+    return version
+
+
+def _apply_gates(version: int, value: object, gates: tuple[Gate, ...]) -> int:
+    for gate in gates:
+        if gate.feature > version and (gate.when is None or gate.when(value)):
+            version = gate.feature
+    return version
+
+
+@cache
+def _plan_walk(cls: type, reader: Reader) -> tuple[tuple[Gate, ...], tuple[_FieldPlan, ...]]:
+    """Return the class's own gates for this reader, and the fields that have or may contain one."""
+    plans = []
+    for field in get_stored_fields(cls) if attrs.has(cls) else ():
+        if UNGATED in field.metadata:
+            continue
+        gates = tuple(gate for gate in list_field_gates(field) if gate.needs >= reader)
+        has_nested_gates = any(any(_plan_walk(inner, reader)) for inner in iter_classes(field.type))
+        if gates or has_nested_gates:
+            make_default = get_default_factory(field)
+            default = attrs.NOTHING if make_default is None else make_default()
+            plans.append(_FieldPlan(field.name, default, gates, has_nested_gates))
+    return tuple(gate for gate in CLASS_GATES.get(cls, ()) if gate.needs >= reader), tuple(plans)
+
+
+def list_field_gates(field: attrs.Attribute[Any]) -> list[Gate]:
+    """Return the gates that `since` has declared on a field."""
+    return [key for key in field.metadata if isinstance(key, Gate)]
+
+
+def iter_classes(annotation: Any) -> Iterator[type]:
+    """Yield the classes that a type annotation names, looking inside unions and collections."""
+    if isinstance(annotation, type):
+        yield annotation
+    for argument in get_args(annotation):
+        yield from iter_classes(argument)
