@@ -7,7 +7,6 @@ prompts go to stderr.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 import typer
@@ -15,6 +14,7 @@ from attrs import frozen
 
 from swarm.commands.backups.waiting import format_operation_progress
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import ScriptPolicy, confirm, require_terminal
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
@@ -98,8 +98,7 @@ def _build_request(name: str, options: RestoreOptions, wait: WaitOptions, now: f
             exit_with_usage_error(
                 "nothing was changed: --detach cannot prompt after the download; add --yes to confirm"
             )
-        if not sys.stdin.isatty():
-            exit_with_usage_error("nothing was changed: there is no terminal to prompt on; add --yes to confirm")
+        require_terminal()
     return RestoreVolume(
         name, at, options.snapshot or "", options.new_name or "", options.node or "", options.is_confirmed
     )
@@ -111,7 +110,8 @@ def _download_and_confirm(context: Context, name: str, operation_id: str, wait: 
     try:
         _follow_restore(context, name, operation_id, wait, OperationPhase.DOWNLOADED)
         _show_preview(context.ask(InspectRestore(operation_id)).preview, is_quiet=False)
-        is_confirmed = typer.confirm(f"Restore {name} from this backup?", err=True)
+        confirm((), f"Restore {name} from this backup?", in_script=ScriptPolicy.REFUSE)
+        is_confirmed = True
     except (KeyboardInterrupt, typer.Abort):
         pass
     finally:

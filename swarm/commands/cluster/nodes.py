@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import typer
 from attrs import evolve
 
 from swarm.commands.common import listing, output, parse
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import (
     Context,
     exit_with_error,
@@ -299,14 +298,8 @@ def fence(context: Context, name: str, is_confirmed: bool, now: float) -> None:
     node = context.ask(GetNode(name)).node
     host = _get_display_name(node)
     if not is_confirmed and node.status.state is NodeState.DOWN:
-        if not sys.stdin.isatty():
-            exit_with_usage_error(f"cannot prompt without a terminal: add --yes to confirm that {host} is powered off")
-        for text in describe_node_volumes(context, node.id, now):
-            output.note(f"volume data on this node: {text}")
-        if not typer.confirm(
-            f"If {host} is still running, its tasks will run concurrently with their replacements. Is the machine off?",
-            err=True,
-        ):
-            exit_with_error("nothing was changed")
+        effects = [f"volume data on this node: {text}" for text in describe_node_volumes(context, node.id, now)]
+        effects.append(f"Unless {host} is powered off, its tasks will run concurrently with their replacements.")
+        confirm(effects, "Is the machine off?", in_script=ScriptPolicy.REFUSE)
     node = context.ask(FenceNode(node.id))
     context.show(node, [node.id], lambda: output.print_lines([f"{host} is off: its tasks may start elsewhere"]))

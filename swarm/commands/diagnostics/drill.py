@@ -5,15 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
-import typer
 from attrs import evolve
 
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
-    ExitCode,
-    exit_with_error,
     exit_with_usage_error,
     fail,
     is_unreachable,
@@ -76,8 +74,7 @@ def run_drill(
     if not is_confirmed:
         output.note(f"{name} and all its tasks will be frozen for {seconds:.0f} s, as if the machine were lost:")
         what_if.print_prediction(foreseen, request)
-        if not typer.confirm("Continue?", err=True):
-            exit_with_error("the drill was canceled", ExitCode.FAILED)
+        confirm((), "Continue?", in_script=ScriptPolicy.READ_ANSWER)
     else:
         output.warn(foreseen.describe_data_loss())
     ports = [port for port in _list_port_probes(context, views, target) if _check_port_responds(port)]

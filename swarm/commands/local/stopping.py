@@ -7,13 +7,11 @@ would start replacements on this host.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
-import typer
-
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
@@ -62,7 +60,8 @@ def leave(context: Context, force: bool) -> None:
     """
     with exit_on_error():
         pid = _get_daemon_pid(context)
-        _confirm_leave(context, force)
+        question = "`swarm node drain` on a manager moves named volumes to other nodes first. Leave anyway?"
+        confirm(_fetch_leave_warnings(context), question, is_confirmed=force)
         for step in context.stream(LeaveCluster(force=force)):
             if step.done:
                 _wait_for_exit(context.socket, pid, lambda: _is_on_standby(context))
@@ -72,19 +71,12 @@ def leave(context: Context, force: bool) -> None:
     exit_with_error("the daemon exited before it had left the cluster")
 
 
-def _confirm_leave(context: Context, force: bool) -> None:
-    """Warn about data that exists only on this node. If the command runs on a terminal, ask the user to confirm
-    leaving. Scripts are never prompted.
-    """
+def _fetch_leave_warnings(context: Context) -> tuple[str, ...]:
+    """Describe the data that exists only on this node."""
     try:
-        warnings = context.ask_or_raise(CheckLeave(), LEAVE_CHECK_TIMEOUT_S)
+        return context.ask_or_raise(CheckLeave(), LEAVE_CHECK_TIMEOUT_S)
     except SwarmError:
-        return  # The daemon or the managers are older or unreachable. `LeaveCluster` decides whether that matters.
-    output.warn(warnings)
-    if warnings and not force and sys.stdin.isatty() and sys.stderr.isatty():
-        output.note("hint: to move named volumes to other nodes first, run `swarm node drain` on a manager")
-        if not typer.confirm("Leave anyway?", err=True):
-            exit_with_error("this node stays in the cluster", ExitCode.FAILED)
+        return ()  # The daemon or the managers are older or unreachable. `LeaveCluster` decides whether that matters.
 
 
 def _get_daemon_pid(context: Context) -> int:

@@ -8,14 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
-import typer
 from attrs import evolve
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import (
     Context,
-    exit_with_error,
     exit_with_usage_error,
     parse_name_argument,
     read_secret,
@@ -215,19 +214,15 @@ def confirm_large_scale_up(context: Context, old_spec: ServiceSpec | None, new_s
     never prompted.
     """
     new = _count_concurrent_tasks(new_spec) - (_count_concurrent_tasks(old_spec) if old_spec is not None else 0)
-    if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not all(
-        stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)
-    ):
+    if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not (is_interactive() and sys.stdout.isatty()):
         return
     nodes = sum(
         view.node.status.state is NodeState.READY and view.node.spec.availability is Availability.ACTIVE
         for view in context.ask(ListNodes())
     )
     where = "1 node" if nodes == 1 else f"{nodes:,} nodes"
-    if new > UNCONFIRMED_TASKS_PER_NODE_MAX * nodes and not typer.confirm(
-        f"This starts {new:,} tasks on {where}. Continue?", err=True
-    ):
-        exit_with_error("nothing was changed")
+    if new > UNCONFIRMED_TASKS_PER_NODE_MAX * nodes:
+        confirm([f"this starts {new:,} tasks on {where}"], "Continue?")
 
 
 def _count_concurrent_tasks(spec: ServiceSpec) -> int:

@@ -12,6 +12,7 @@ from swarm.commands.tree.options import (
     GROUP_SETTINGS,
     Refuse,
     Running,
+    Yes,
     build_wait_options,
     make_name_argument,
     make_names_argument,
@@ -183,7 +184,7 @@ def node_rm(
 def node_fence(
     context: Context,
     name: Name,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")] = False,
+    yes: Yes = False,
 ) -> None:
     """Declare that a lost node is powered off, so that tasks needing exclusive access can start elsewhere."""
     from swarm.commands.cluster import nodes

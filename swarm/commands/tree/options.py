@@ -33,6 +33,7 @@ Format = Annotated[
     ),
 ]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Only display IDs")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")]
 Detach = Annotated[
     bool, typer.Option("--detach", "-d", help="Exit immediately instead of waiting for the cluster to converge")
 ]

@@ -8,7 +8,7 @@ import typer
 
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context, pass_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, Socket, build_context, now
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, Yes, build_context, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -56,7 +56,6 @@ CopyMaxAge = Annotated[
         "default",
     ),
 ]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")]
 OnLossOption = Annotated[
     str | None,
     typer.Option(

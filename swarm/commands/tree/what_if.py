@@ -8,7 +8,7 @@ import typer
 
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context
-from swarm.commands.tree.options import GROUP_SETTINGS, build_wait_options, make_names_argument
+from swarm.commands.tree.options import GROUP_SETTINGS, Yes, build_wait_options, make_names_argument
 from swarm.commands.tree.stack import ComposeFiles, EnvFiles, StackName
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def drill(
             "--for", metavar="TIME", help="Duration of the drill (default: until its tasks run elsewhere, at least 30s)"
         ),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")] = False,
+    yes: Yes = False,
     accept_data_loss: Annotated[
         bool,
         typer.Option(

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
-import typer
 from attrs import evolve
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, exit_with_usage_error
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
+from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions
 from swarm.commands.common.streams import redirect_to_devnull
 from swarm.commands.exec.copying import CHUNK_BYTES, STDIO_ARCHIVE_PATH, is_stream_path
@@ -58,7 +58,12 @@ def import_volume(context: Context, name: str, path: str, node: str, wait: WaitO
             try:
                 _upload(context, name, spec, file, asks_first=True)
             except _NeedsConfirmation as question:
-                _confirm_replacement(name, str(question), can_prompt=path != STDIO_ARCHIVE_PATH)
+                effects = str(question)
+                confirm(
+                    [f"{effects[0].upper()}{effects[1:]}."],
+                    f"Replace the data of {name}?",
+                    in_script=ScriptPolicy.REFUSE,
+                )
                 _upload(context, name, evolve(spec, is_confirmed=True), file, asks_first=False)
     except OSError as error:
         exit_with_error(f"cannot read {'standard input' if path == STDIO_ARCHIVE_PATH else path}: {error.strerror}")
@@ -91,14 +96,6 @@ def _upload(context: Context, name: str, spec: VolumeArchiveSpec, file: BinaryIO
         session.show(f"uploaded {output.format_size(session.size_bytes)}")
         while session.receive().exit_code is None:
             pass
-
-
-def _confirm_replacement(name: str, effects: str, *, can_prompt: bool) -> None:
-    if not (can_prompt and sys.stdin.isatty()):
-        exit_with_error(f"nothing was changed: {effects}", ExitCode.USAGE, "add --yes to confirm")
-    output.note(f"{effects[0].upper()}{effects[1:]}.")
-    if not typer.confirm(f"Replace the data of {name}?", err=True):
-        exit_with_error("nothing was changed")
 
 
 @contextmanager

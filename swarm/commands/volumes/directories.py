@@ -6,19 +6,16 @@ nodes. Previews and prompts go to stderr, so that stdout contains only the resul
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import TypeVar
 
-import typer
-
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
     ExitCode,
     exit_with_error,
-    exit_with_usage_error,
     fail,
 )
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
@@ -107,11 +104,14 @@ def promote(
     chosen = None if is_empty else _find_directory(name, directories, directory)
     companions = _find_colocated_volumes(context, view, chosen)
 
-    if not (is_confirmed and context.quiet):
-        for line in describe_promotion(view, directories, chosen, directory, companions, now):
-            output.note(line)
+    effects = describe_promotion(view, directories, chosen, directory, companions, now)
     output.warn(_iter_unfenced_warnings(context, view))
-    _confirm_or_exit(f"Start {name} empty on {directory}?" if is_empty else f"Promote {directory}?", is_confirmed)
+    confirm(
+        () if is_confirmed and context.quiet else effects,
+        f"Start {name} empty on {directory}?" if is_empty else f"Promote {directory}?",
+        is_confirmed=is_confirmed,
+        in_script=ScriptPolicy.REFUSE,
+    )
 
     # The token makes the leader refuse if the directory has changed while the operator was reading.
     view = context.ask(PromoteDirectory(name, directory, is_empty, None if chosen is None else chosen.token))
@@ -254,21 +254,21 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *,
         context.show(doomed, [], lambda: output.print_lines([f"volume {name} has nothing to prune"]))
         return
 
+    effects: list[str] = []
     if not (is_confirmed and context.quiet):
         # The dry run has only what the store knows. Listing the directories makes the nodes measure them.
         measured = {
             (directory.id, directory.token): directory for directory in context.ask(ListVolumeDirectories(name))
         }
         doomed = tuple([measured.get((directory.id, directory.token), directory) for directory in doomed])
-        for line in format_directories(doomed):
-            output.note(line)
-        output.note(f"Deleting {_format_directory_count(doomed)} frees {_format_total_size(doomed)}.")
-    output.warn(
-        f"{directory.id} may hold data that exists nowhere else"
+        effects += format_directories(doomed)
+        effects.append(f"Deleting {_format_directory_count(doomed)} frees {_format_total_size(doomed)}.")
+    effects += [
+        f"warning: {directory.id} may hold data that exists nowhere else"
         for directory in doomed
         if directory.relation != INCLUDED_IN_PRIMARY_RELATION
-    )
-    _confirm_or_exit("Delete permanently?", is_confirmed)
+    ]
+    confirm(effects, "Delete permanently?", is_confirmed=is_confirmed, in_script=ScriptPolicy.REFUSE)
 
     # Repeat the request as it was. Naming the listed directories would force their deletion even if one was written to since.
     doomed = context.ask(PruneDirectories(name, tuple(ids)))
@@ -329,15 +329,6 @@ def _send_request_or_none(context: Context, request: Request[R]) -> R | None:
         if error.code is not ErrorCode.NOT_FOUND:
             fail(error)
         return None
-
-
-def _confirm_or_exit(question: str, is_confirmed: bool) -> None:
-    if is_confirmed:
-        return
-    if not sys.stdin.isatty():
-        exit_with_usage_error("nothing was changed: there is no terminal to prompt on; add --yes to confirm")
-    if not typer.confirm(question, err=True):
-        exit_with_error("nothing was changed")
 
 
 def _poll_until_done(check: Callable[[], str], wait: WaitOptions, operation: str, name: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 import typer
 
+from swarm.commands.common import output
 from swarm.commands.services.services import UNCONFIRMED_TASKS_PER_NODE_MAX, confirm_large_scale_up
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
@@ -39,10 +40,11 @@ def questions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 CONTEXT = cast("Any", Nodes())
 
 
-def test_very_large_task_count_prompts_for_confirmation(questions: list[str]) -> None:
+def test_very_large_task_count_prompts_for_confirmation(questions: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(output, "note", questions.append)
     with pytest.raises(SystemExit):
         confirm_large_scale_up(CONTEXT, spec(), spec(replicas=1_000_000))
-    assert questions == ["This starts 999,999 tasks on 1 node. Continue?"]
+    assert questions[:2] == ["warning: this starts 999,999 tasks on 1 node", "Continue?"]
     with pytest.raises(SystemExit):
         confirm_large_scale_up(CONTEXT, None, spec(mode=ReplicatedJob(UNCONFIRMED_TASKS_PER_NODE_MAX + 1, 10**6)))
 
