@@ -159,6 +159,15 @@ class MountType(StrEnum):
     """A CSI volume."""
 
 
+class Writers(StrEnum):
+    """The number of servers that may write to a mounted directory at the same time."""
+
+    AUTO = ""
+    """One if the directory holds a database that allows only one server, and otherwise many."""
+    ONE = "one"
+    MANY = "many"
+
+
 class VolumeScope(StrEnum):
     """The access scope of a CSI volume: whether one node or several may use it at a time."""
 

@@ -22,7 +22,7 @@ from swarm.model.specs import (
     Platform,
     Port,
 )
-from swarm.model.states import MountType, PortProtocol, PublishMode
+from swarm.model.states import MountType, PortProtocol, PublishMode, Writers
 from swarm.model.text.durations import parse_duration_s as parse_duration_s
 from swarm.model.volumes.network_shares import SHARE_TYPES, build_share_options
 
@@ -175,14 +175,14 @@ def parse_port_address(text: str) -> str:
     return "" if text in ALL_ADDRESSES else str(ip_address(text.removeprefix("[").removesuffix("]")))
 
 
-_NETWORK_SHARE_FIELDS = frozenset({"type", "source", "target", "readonly", "options", "secret"})
+_NETWORK_SHARE_FIELDS = frozenset({"type", "source", "target", "readonly", "options", "secret", "writers"})
 _MOUNT_FIELD_ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
 _COMMON_MOUNT_FIELDS = frozenset({"type", "source", "target", "readonly"})
 _BIND_FLAGS = {"bind-nonrecursive": BIND_NONRECURSIVE, "bind-create-src": BIND_CREATE_SOURCE}
 _FIELDS_BY_MOUNT_TYPE = {
-    MountType.BIND: frozenset({"bind-propagation", *_BIND_FLAGS}),
+    MountType.BIND: frozenset({"bind-propagation", "writers", *_BIND_FLAGS}),
     MountType.VOLUME: frozenset(
-        {"volume-driver", "volume-home", "volume-nocopy", "volume-opt", "volume-label", "volume-subpath"}
+        {"volume-driver", "volume-home", "volume-nocopy", "volume-opt", "volume-label", "volume-subpath", "writers"}
     ),
     MountType.TMPFS: frozenset({"tmpfs-size", "tmpfs-mode"}),
     MountType.CLUSTER: frozenset({"volume-subpath"}),
@@ -249,7 +249,14 @@ def parse_mount(text: str) -> Mount:
         tmpfs_mode=int(mode, 8),
         options=(*options, *(["nocopy"] if _parse_bool_field(values, "volume-nocopy") else [])),
         subpath=values.get("volume-subpath", ""),
+        writers=_parse_writers(values),
     )
+
+
+def _parse_writers(values: Mapping[str, str]) -> Writers:
+    if values.get("writers") not in (None, Writers.ONE, Writers.MANY):
+        raise ValueError(f"writers={values['writers']} is not valid: use one or many, or omit it to detect a database")
+    return Writers(values.get("writers", Writers.AUTO))
 
 
 def _parse_share_mount(text: str, parts: Sequence[str]) -> Mount:
@@ -268,7 +275,12 @@ def _parse_share_mount(text: str, parts: Sequence[str]) -> Mount:
         )
     except ValueError as error:
         raise ValueError(f"mount {text!r}: {error}") from None
-    return Mount(target=values["target"], read_only=_parse_bool_field(values, "readonly"), driver_options=share_options)
+    return Mount(
+        target=values["target"],
+        read_only=_parse_bool_field(values, "readonly"),
+        driver_options=share_options,
+        writers=_parse_writers(values),
+    )
 
 
 def _collect_pairs(parts: Iterable[str], field: str) -> dict[str, str]:

@@ -24,7 +24,7 @@ from swarm.model.specs import (
     NetworkAttachment,
     Port,
 )
-from swarm.model.states import FileKind, MountType, PortProtocol, PublishMode
+from swarm.model.states import FileKind, MountType, PortProtocol, PublishMode, Writers
 from swarm.model.volumes.mounts import parse_volume_group
 
 # --- ports ---------------------------------------------------------------------------------------------------------
@@ -167,7 +167,13 @@ def _parse_long_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
         tmpfs_size_bytes=tmpfs["size"].read_quantity(parse_size, 0),
         tmpfs_mode=parse_file_mode(tmpfs["mode"]) or 0,
         subpath=volume["subpath"].text(),
+        writers=parse_writers(fields["x-writers"]) or mount.writers,
     )
+
+
+def parse_writers(element: ComposeValue) -> Writers:
+    """Parse the `x-writers` key of a volume or a mount."""
+    return Writers(element.read_keyword(Writers.ONE, Writers.MANY, default=Writers.AUTO))
 
 
 def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope) -> Mount:
@@ -199,7 +205,7 @@ def _build_csi_mount(item: ComposeValue, source: str, target: str, scope: Compos
     if mount is None or mount.type is MountType.CLUSTER:
         return mount
     if EXTERNAL_VOLUME_OPTION in mount.options:
-        return Mount(target, mount.source, MountType.CLUSTER)
+        return Mount(target, mount.source, MountType.CLUSTER, writers=mount.writers)
     item.refuse(f"volume {source} is not a cluster volume: give it a driver and x-cluster-spec, or set external: true")
     return None
 

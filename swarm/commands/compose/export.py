@@ -325,6 +325,7 @@ def _export_mount(mount: Mount) -> YamlMapping:
             "source": mount.source,
             "target": mount.target,
             "read_only": mount.read_only or None,
+            "x-writers": str(mount.writers),
             "bind": _export_bind_options(mount.options) if mount.type is MountType.BIND else None,
             "volume": _drop_empty({"nocopy": "nocopy" in mount.options or None, "subpath": mount.subpath}),
             "tmpfs": _drop_empty(

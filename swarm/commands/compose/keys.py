@@ -76,6 +76,9 @@ _BACKUP_NOTE = (
 _CLUSTER_SPEC_NOTE = (
     "the volume is created by its [driver](csi-volumes.md); the syntax is the same as for `docker stack deploy`"
 )
+_WRITERS_NOTE = (
+    "`one` or `many`: how many servers may write at a time; by default one for a database, and otherwise many"
+)
 _VOLUME_AFFINITY_NOTE = (
     "`any`: tasks may start on any node, with an empty volume; otherwise they stay on the node that has their data"
 )
@@ -251,7 +254,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_keys(SupportLevel.IGNORED, app_protocol="the cluster does not inspect connections"),
     },
     "services.NAME.volumes[]": {
-        **_mark_supported("type source target read_only bind volume tmpfs"),
+        **_mark_supported("type source target read_only bind volume tmpfs", **{"x-writers": _WRITERS_NOTE}),
         **_mark_keys(SupportLevel.IGNORED, consistency="this option has no effect on Linux"),
         **_mark_rejected("image", _UNAVAILABLE_NOTE),
         **_mark_rejected(
@@ -315,6 +318,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         name=_CLUSTER_NAME_NOTE,
         **{
             "x-home": _VOLUME_AFFINITY_NOTE,
+            "x-writers": _WRITERS_NOTE,
             "x-copies": _REPLICATION_NOTE,
             "x-backup": _BACKUP_NOTE,
             "x-cluster-spec": _CLUSTER_SPEC_NOTE,

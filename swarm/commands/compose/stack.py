@@ -12,7 +12,7 @@ from ipaddress import IPv4Interface
 from attrs import asdict, evolve, field, frozen
 
 from swarm.commands.compose import order
-from swarm.commands.compose.attachments import DEFAULT_NETWORK
+from swarm.commands.compose.attachments import DEFAULT_NETWORK, parse_writers
 from swarm.commands.compose.backups import BACKUP_KEY, parse_backup
 from swarm.commands.compose.network_mode import find_undeclared_network, get_container_name
 from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
@@ -258,9 +258,10 @@ class _TopLevelParser:
         """Parse a volume declaration into a mount without a target."""
         fields = element.fields("volumes.NAME")
         self.backup_elements[key] = fields[BACKUP_KEY]
+        writers = parse_writers(fields["x-writers"])
         external = self._parse_external("volume", key, fields)
         if external is not None:
-            return Mount("", external.name, MountType.VOLUME, options=(EXTERNAL_VOLUME_OPTION,))
+            return Mount("", external.name, MountType.VOLUME, options=(EXTERNAL_VOLUME_OPTION,), writers=writers)
         driver, options = fields["driver"].text(), fields["driver_opts"].read_mapping()
         device = options.get("device", "")
         if "bind" in options.get("o", "").split(",") and device and not device.startswith("/"):
@@ -274,10 +275,11 @@ class _TopLevelParser:
             driver_options=options,
             labels=self._parse_labels(fields),
             options=(ANYWHERE_VOLUME_OPTION,) if fields["x-home"].read_keyword("any", default="") else (),
+            writers=writers,
         )
         if CLUSTER_SPEC_KEY in fields:
             self.volumes.append(parse_cluster_spec(fields[CLUSTER_SPEC_KEY], mount))
-            return Mount("", mount.source, MountType.CLUSTER)
+            return Mount("", mount.source, MountType.CLUSTER, writers=writers)
         self.copies.extend(parse_replication(fields[REPLICATION_KEY], mount))
         return mount
 
@@ -326,7 +328,7 @@ class _TopLevelParser:
             name = fields["name"].text() or key
         else:
             return None
-        for other in fields.list_other_values("external", "name", BACKUP_KEY):
+        for other in fields.list_other_values("external", "name", BACKUP_KEY, "x-writers"):
             other.warn("ignored: the object is external, so the stack does not manage it")
         return ExternalObject(kind, name, f"{external.line}: {fields.place.path}")
 

@@ -278,7 +278,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
         "network_of": FieldRule(FieldRuleKind.OWN_NAMES, _check_shared_network),
     },
     Mount: {
-        **allow_fields("target read_only tmpfs_size_bytes tmpfs_mode subpath"),
+        **allow_fields("target read_only tmpfs_size_bytes tmpfs_mode subpath writers"),
         "type": FieldRule(FieldRuleKind.LISTED_VALUES, _check_mount_type),
         "source": FieldRule(FieldRuleKind.OWN_NAMES, _check_mount_source),
         "driver": _VOLUME_OPTIONS_RULE,

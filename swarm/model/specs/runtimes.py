@@ -6,7 +6,8 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.states import MountType, NetworkMode, PidMode
+from swarm.model.features import Feature, Reader, since
+from swarm.model.states import MountType, NetworkMode, PidMode, Writers
 from swarm.model.union_tags import union_tag
 from swarm.moved import add_released_names
 
@@ -48,6 +49,7 @@ class Mount:
     options: tuple[str, ...] = ()
     subpath: str = ""
     """The directory or file within the volume to mount, or empty for the whole volume."""
+    writers: Writers = field(default=Writers.AUTO, metadata=since(Feature.DATA_SAFETY, needs=Reader.NODE))
 
 
 @frozen(weakref_slot=False)

@@ -122,7 +122,7 @@ VALUES: dict[str, str] = {
     "services.NAME.devices[]": "{source: /dev/b, target: /dev/c, permissions: r}",
     "services.NAME.env_file[]": "{path: vars.env, required: false, format: other}",
     "services.NAME.ports[]": "{target: 81, published: 80, protocol: udp, name: web, mode: ingress, host_ip: 127.0.0.1}",
-    "services.NAME.volumes[]": "{type: tmpfs, source: vol, target: /e, read_only: true, volume: {nocopy: true},}",
+    "services.NAME.volumes[]": "{type: tmpfs, source: vol, target: /e, read_only: true, volume: {nocopy: true}, x-writers: one,}",
     "services.NAME.volumes[].bind": "{propagation: rshared, recursive: disabled, create_host_path: true}",
     "services.NAME.volumes[].volume": "{nocopy: true, labels: {a: b}, subpath: a/b}",
     "services.NAME.volumes[].tmpfs": "{size: 1m, mode: 01777}",
@@ -138,7 +138,7 @@ VALUES: dict[str, str] = {
     "networks.NAME.ipam.config[]": "{subnet: 10.8.0.0/16}",
     "volumes.NAME": """{
         external: true, driver: nfs, driver_opts: {a: b}, labels: {a: b}, name: other, x-home: any, x-copies: {},
-        x-backup: {to: far}
+        x-backup: {to: far}, x-writers: one
     }""",
     "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy, max_age: 3h}",
     "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all}",
