@@ -1,0 +1,98 @@
+"""Decides whether two containers would run the same server. Pure.
+
+Two copies of one server corrupt a database's directory, but a client or a backup tool beside the server does not. So
+programs are compared without what a careless edit changes: the image's tag, options, and wrappers such as `sh -c`.
+
+The leader knows only the spec. The node also knows the image's entrypoint and command, so it recognizes more pairs.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from attrs import frozen
+
+from swarm.model.specs import ContainerSpec
+from swarm.model.text.command_lines import IMAGE_PROGRAM, Command, is_setting, list_commands
+from swarm.model.volumes.contents import DirectoryContent
+
+_SERVERS = {
+    **dict.fromkeys(("postgres", "postmaster", "patroni"), DirectoryContent.POSTGRESQL),
+    **dict.fromkeys(("mysqld", "mysqld_safe", "mariadbd", "mariadbd-safe"), DirectoryContent.MYSQL),
+    **dict.fromkeys(("redis-server", "valkey-server", "keydb-server"), DirectoryContent.REDIS),
+    "mongod": DirectoryContent.MONGODB,
+    "sqlservr": DirectoryContent.SQL_SERVER,
+    "etcd": DirectoryContent.ETCD,
+    "prometheus": DirectoryContent.PROMETHEUS,
+}
+"""The well-known servers, by the name of their program."""
+_NO_DATA_OPTIONS = frozenset({"--version", "-V", "--help", "--sentinel"})
+"""The options with which a server does not open its database."""
+_UTILITY_PATTERN = re.compile(
+    r"\W*|cat|cd|chmod|chown|cp|date|done|echo|exit|export|fi|for|kill|ln|ls|mkdir|mv|printf|rm|sed|set|sleep|sync"
+    r"|tail|tee|test|touch|trap|true|umask|wait"
+)
+"""Matches the commands that surround the main program in a script."""
+_GENERIC_NAME_PATTERN = re.compile(r"|.*\.sh|init|run|start|main|app|server|supervisord|s6-svscan|java|node|python.*")
+"""Matches the names that unrelated images give to unrelated programs."""
+
+
+@frozen
+class Program:
+    """The commands that a container runs."""
+
+    image_name: str
+    """The last component of the image's repository, such as `postgres`."""
+    commands: tuple[Command, ...]
+    """At least one command. The last one is the main program."""
+
+    @property
+    def server(self) -> DirectoryContent | None:
+        """The database that the program serves, if it is a well-known server."""
+        return _identify_server(self.commands[-1])
+
+
+def parse_program(spec: ContainerSpec) -> Program:
+    """Return the program of a container, as far as its spec shows it."""
+    return parse_command_line(spec.image, (*filter(None, spec.command[:1]), *spec.command[1:], *spec.args))
+
+
+def parse_command_line(image: str, words: Sequence[str], image_command: Sequence[str] = ()) -> Program:
+    """Return the program that an entrypoint and its arguments run. `image_command` is the image's CMD, if known."""
+    default = _identify_command(list_commands(image_command)[-1])
+    commands = [(*default, *each[1:]) if each[0] == IMAGE_PROGRAM else each for each in list_commands(words)]
+    servers = [each for each in commands if _identify_server(each)]
+    significant = [each for each in commands if each[0] == IMAGE_PROGRAM or not _UTILITY_PATTERN.fullmatch(each[0])]
+    name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    # A script of nothing but utilities has no main program, so only the same script is the same program.
+    return Program(name, tuple(servers or significant or [(" ".join(words),)]))
+
+
+def is_same_server(one: Program, other: Program) -> bool:
+    """Return True if running both programs on one directory would run one server twice. The relation is symmetric."""
+    if not _NO_DATA_OPTIONS.isdisjoint((*one.commands[-1], *other.commands[-1])):
+        return False
+    is_same_image = one.image_name == other.image_name
+    if one.server and other.server:
+        return one.server is other.server
+    if one.server or other.server:
+        return is_same_image and IMAGE_PROGRAM in (one.commands[-1][0], other.commands[-1][0])
+    ones, others = ([*map(_identify_command, program.commands)] for program in (one, other))
+    shared = {ones[-1], others[-1]}.intersection(ones, others)
+    return any(is_same_image or not _GENERIC_NAME_PATTERN.fullmatch(command[0]) for command in shared)
+
+
+def _identify_server(command: Command) -> DirectoryContent | None:
+    if command[0] in ("pg_ctl", "pg_ctlcluster") and not {"start", "restart"}.isdisjoint(command):
+        return DirectoryContent.POSTGRESQL
+    return _SERVERS.get(command[0]) if _NO_DATA_OPTIONS.isdisjoint(command) else None
+
+
+def _identify_command(command: Command) -> Command:
+    """Return a command's name with its subcommand or script, as in `cockroach start` or `python -m backup`."""
+    name, *arguments = command
+    if name.startswith(("python", "java", "node")):
+        arguments = [word for word in arguments if not is_setting(word)]
+    has_operand = arguments and not is_setting(arguments[0]) and {"<", ">", "$"}.isdisjoint(arguments[0])
+    return (name, arguments[0]) if has_operand else (name,)
