@@ -20,11 +20,11 @@ from attrs import define, field, frozen
 from benchmarks._fleet_link import Link, LinkClosed, LinkDialer
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
+from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import NodeDescription, Resources
 from swarm.model.states import TaskState
-from swarm.model.versions import VERSION
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError

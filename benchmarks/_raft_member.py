@@ -29,8 +29,8 @@ from swarm.actors.raft.start import MemberStartOptions
 from swarm.ca import certificates as ca
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId, RaftId
-from swarm.model.versions import VERSION
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.free_ports import free_port

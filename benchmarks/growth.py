@@ -16,6 +16,7 @@ from attrs import evolve
 from benchmarks._scale import scaled
 from swarm.actors.manager.leader import PLANNERS
 from swarm.model.changes import Create, Delete, Kind, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service
 from swarm.model.specs import (
@@ -32,7 +33,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import NodeState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.ports.entropy import SystemEntropy
 

@@ -23,12 +23,13 @@ from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificat
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
 from swarm.model.failures import TaskFailure
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_GENERATIONS_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.audit.records import find_audit_record
 from swarm.plan.cluster_events import (
@@ -151,7 +152,7 @@ def set_volume_timestamps(transactions: tuple[Transaction, ...], now: Instant) -
             return change
         # A manager running an earlier release would drop the field, so set it only in changes that such a manager never
         # receives.
-        if compute_transaction_version((change,)) < VOLUME_GENERATIONS_VERSION:
+        if compute_transaction_version((change,)) < Feature.VOLUME_GENERATIONS:
             return change
         return evolve(change, object=evolve(change.object, changed_at=now))
 

@@ -17,6 +17,7 @@ from attrs import evolve
 
 from swarm.model.audit import AuditRecord, sanitize_record
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import Node
 from swarm.model.states import Role
@@ -77,7 +78,7 @@ def restore_cluster_state(
     users = tuple([revoke_logins(user, now) for user in store.cluster.people])
     # Limited tokens are dropped because there is no record of how often they were used after the backup.
     group: Transaction = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=users)))
-    if not store.audit.older_managers:
+    if store.versions.supports(Feature.ACCESS_CONTROL):
         name = hostname or manager.id
         command = "swarm restore" if recovery is None else "swarm recover"
         record = AuditRecord(now, manager.id, command, "cluster.restore", (f"node/{name}",), user=name)

@@ -14,8 +14,9 @@ from typing import Any, TypeVar
 from attrs import fields_dict, frozen, has
 
 from swarm.ca.identity import PeerRole
+from swarm.model.features import VERSION
 from swarm.model.specs import FIRST_PROTOCOL_VERSION
-from swarm.model.versions import VERSION, compute_message_version
+from swarm.model.versions import compute_message_version
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.wire.mux.frames import ASK, OFFER, STREAM, TELL
 

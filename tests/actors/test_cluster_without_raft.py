@@ -20,6 +20,7 @@ from swarm.actors.manager.listener import ListenerActor
 from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.changes import Change, Create, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task
 from swarm.model.specs import (
@@ -33,7 +34,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from swarm.model.audit import AuditRecord, Retention, format_record, sanitize_record
 from swarm.model.changes import AppendAudit, Create, Delete, Kind, Transaction
 from swarm.model.codec.changes import decode_objects, decode_transactions, encode_objects, encode_transactions
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Network, Node
 from swarm.model.specs import NodeDescription, NodeSpec
@@ -100,9 +101,9 @@ def test_only_older_raft_members_block_audit_records() -> None:
     member = evolve(promoted, id=NodeId("m"), manager=ManagerStatus(RaftId(1), "m:4242"))
     store = Store()
     apply(store, (Create(promoted), Create(member)))
-    assert [*store.audit.older_managers] == ["m"]
+    assert not store.versions.supports(Feature.ACCESS_CONTROL)
     apply(store, (Delete(Kind.NODE, "m"),))
-    assert not store.audit.older_managers
+    assert store.versions.supports(Feature.ACCESS_CONTROL)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.model.features import Feature
 from swarm.model.rules.validate import TASKS_PER_SERVICE_MAX, find_settings_problems, find_spec_problems
 from swarm.model.specs import (
     ClusterSettings,
@@ -31,7 +32,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import MountType, PortProtocol, PublishMode
-from swarm.model.versions import DEVICES_VERSION, SWAP_LIMIT_VERSION, compute_spec_version
+from swarm.model.versions import compute_spec_version
 
 
 def make_spec(runtime: RuntimeSpec | None = None, mode: ServiceMode | None = None, **task: object) -> ServiceSpec:
@@ -236,13 +237,13 @@ def test_swap_limit_needs_a_memory_limit_and_a_newer_node_version() -> None:
     assert not [*find_spec_problems(task(0))]
     assert any("needs a memory limit" in text for text in find_spec_problems(task(0, memory=0)))
     assert any("negative" in text for text in find_spec_problems(task(-1)))
-    assert compute_spec_version(task(0)) == SWAP_LIMIT_VERSION
-    assert compute_spec_version(task(None)) < SWAP_LIMIT_VERSION
+    assert compute_spec_version(task(0)) == Feature.SWAP_LIMIT
+    assert compute_spec_version(task(None)) < Feature.SWAP_LIMIT
 
 
 def test_task_with_a_device_needs_a_newer_node_version() -> None:
     with_device = ContainerSpec("nginx", devices=("/dev/fuse:/dev/fuse:rwm",))
     assert (
         not find_spec_problems(make_spec(with_device))
-        and compute_spec_version(make_spec(with_device)) == DEVICES_VERSION
+        and compute_spec_version(make_spec(with_device)) == Feature.DEVICES
     )

@@ -6,9 +6,11 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
 from swarm.model.specs import (
+    FIRST_PROTOCOL_VERSION,
     Autoscale,
     ContainerSpec,
     CronSchedule,
@@ -22,18 +24,7 @@ from swarm.model.specs import (
 from swarm.model.stacks import StackDeclaration, StackPart
 from swarm.model.states import EndpointMode, MountType, PublishMode
 from swarm.model.users import Quota
-from swarm.model.versions import (
-    ACCESS_CONTROL_VERSION,
-    AT_MOST_ONE_VERSION,
-    CRON_INTERVALS_VERSION,
-    DEVICES_VERSION,
-    FIRST_PROTOCOL_VERSION,
-    SCHEDULES_VERSION,
-    START_ORDER_VERSION,
-    compute_message_version,
-    compute_spec_version,
-    compute_transaction_version,
-)
+from swarm.model.versions import compute_message_version, compute_spec_version, compute_transaction_version
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.users import WriteUser
@@ -58,9 +49,9 @@ def test_newest_feature_of_a_service_determines_its_required_version(spec: Servi
     assert (
         compute_message_version(CreateService(spec))
         == compute_transaction_version((Create(revision),))
-        == DEVICES_VERSION
+        == Feature.DEVICES
     )
-    assert compute_spec_version(spec) == DEVICES_VERSION
+    assert compute_spec_version(spec) == Feature.DEVICES
 
 
 @pytest.mark.parametrize(
@@ -77,26 +68,26 @@ def test_orchestration_features_raise_only_the_required_manager_version(spec: Se
     assert (
         compute_message_version(CreateService(spec))
         == compute_transaction_version((Create(revision),))
-        == START_ORDER_VERSION
-        == SCHEDULES_VERSION
+        == Feature.START_ORDER
+        == Feature.SCHEDULES
     )
-    assert compute_spec_version(spec) == DEVICES_VERSION
+    assert compute_spec_version(spec) == Feature.DEVICES
 
 
 def test_at_most_one_task_needs_a_node_that_can_stop_it_autonomously() -> None:
-    assert compute_spec_version(evolve(SPEC, at_most_one=True)) == AT_MOST_ONE_VERSION
+    assert compute_spec_version(evolve(SPEC, at_most_one=True)) == Feature.AT_MOST_ONE
 
 
 def test_quota_is_not_sent_to_a_leader_that_would_ignore_it() -> None:
-    assert compute_message_version(WriteUser("anna", is_new=False, quota=Quota(tasks=1))) == ACCESS_CONTROL_VERSION
+    assert compute_message_version(WriteUser("anna", is_new=False, quota=Quota(tasks=1))) == Feature.ACCESS_CONTROL
     assert compute_message_version(WriteUser("anna", is_new=False)) == FIRST_PROTOCOL_VERSION
 
 
 @pytest.mark.parametrize(("times", "is_new"), [("@EVERY 5m", True), ("*/5 * * * * *", True), ("*/5 * * * *", False)])
 def test_seconds_and_intervals_need_newer_managers_but_no_newer_nodes(times: str, is_new: bool) -> None:
     spec = evolve(SPEC, schedule=CronSchedule(times))
-    assert (compute_message_version(CreateService(spec)) == CRON_INTERVALS_VERSION) is is_new
-    assert compute_spec_version(spec) == DEVICES_VERSION
+    assert (compute_message_version(CreateService(spec)) == Feature.CRON_INTERVALS) is is_new
+    assert compute_spec_version(spec) == Feature.DEVICES
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Assign, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
+from swarm.model.features import VERSION
 from swarm.model.ids import ClusterId, IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -35,7 +36,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FileKind, NodeState, TaskState, UpdateState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.assignments import to_assigned_task

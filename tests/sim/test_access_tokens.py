@@ -15,9 +15,10 @@ from swarm.actors.control.users import UsersApi
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.model.changes import Update
+from swarm.model.features import Feature
 from swarm.model.states import Role
 from swarm.model.users import UserRole
-from swarm.model.versions import ACCESS_TOKENS_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.user_logins import revoke_credentials
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World, run_world
@@ -184,7 +185,7 @@ def test_root_rotation_ends_tokens_and_login_records() -> None:
         await ask(await log_in(world, "anna", UserRole.VIEWER), ListServices())
         await create_token(world)
         cluster = world.checkers.store.cluster
-        assert compute_transaction_version((Update(cluster),)) == ACCESS_TOKENS_VERSION
+        assert compute_transaction_version((Update(cluster),)) == Feature.ACCESS_TOKENS
         await world.ask("m1", RotateRoot(), to="roots")
         await trio.sleep(30)
         (user,) = await world.ask("m1", ListUsers(), to="people")

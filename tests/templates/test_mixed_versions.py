@@ -8,12 +8,13 @@ from attrs import evolve
 from swarm.actors.dispatcher.permissions import check_template_support
 from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import FileNumber, NodeId
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import ContainerSpec, FileReference, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.stacks import StackDeclaration, StackFile
 from swarm.model.states import FileKind, NodeState, Role
-from swarm.model.versions import GO_TEMPLATES_VERSION, compute_message_version
+from swarm.model.versions import compute_message_version
 from swarm.plan.requests.lookup import find_node, find_service
 from swarm.plan.requests.secrets import create_file
 from swarm.plan.scheduler.filters import Filter, find_static_failure
@@ -22,12 +23,13 @@ from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.dispatcher import FileContent, GetFile
 from swarm.wire.messages.secrets import CreateFile
 from swarm.wire.messages.stacks import DeployStack
+from tests.plan.members import get_manager_status
 from tests.plan.requests.test_secrets import FilesWorld
 from tests.plan.requests.world import NOW, check_spec
 
 CONFIG = FileKind.CONFIG
 USE = FileReference(CONFIG, "conf")
-OLD_VERSION = GO_TEMPLATES_VERSION - 1
+OLD_VERSION = Feature.GO_TEMPLATES - 1
 
 BASIC = (
     '{{if eq .Task.Slot "1"}}{{index .Service.Labels "tier"}}{{else if not ""}}{{.Node.ID | join "-" "a"}}{{end}}',
@@ -65,7 +67,9 @@ class MixedWorld(FilesWorld):
         node = find_node(self.store, name)
         description = evolve(node.description, version=version, hostname=name, executors=("process",))
         status = evolve(node.status, state=NodeState.READY)
-        self.apply((Update(evolve(node, role=role, description=description, status=status)),))
+        self.apply(
+            (Update(evolve(node, role=role, manager=get_manager_status(role), description=description, status=status)),)
+        )
         return id
 
     def add_service(self, text: str, place: str) -> ServiceSpec:
@@ -84,7 +88,7 @@ class MixedWorld(FilesWorld):
 def test_only_basic_templates_are_scheduled_on_older_nodes(text: str, place: str) -> None:
     world = MixedWorld()
     world.add_node("old", OLD_VERSION)
-    world.add_node("new", GO_TEMPLATES_VERSION)
+    world.add_node("new", Feature.GO_TEMPLATES)
     spec, store = world.add_service(text, place), world.store
     need = build_placement_demand(spec, store.networks, store.images, store.files).need
     assert find_static_failure(need, find_node(store, "new")) is None
@@ -111,10 +115,10 @@ def test_templates_are_not_parsed_for_placement_once_all_nodes_are_upgraded() ->
     world = MixedWorld()
     world.add_node("w1", OLD_VERSION)
     spec = world.add_service(NEW_SYNTAX[0], "file")
-    assert world.store.files.get_template_version(spec) == GO_TEMPLATES_VERSION
+    assert world.store.files.get_template_version(spec) == Feature.GO_TEMPLATES
     node = find_node(world.store, "w1")
-    world.apply((Update(evolve(node, description=evolve(node.description, version=GO_TEMPLATES_VERSION))),))
-    assert world.store.files.get_template_version(spec) < GO_TEMPLATES_VERSION
+    world.apply((Update(evolve(node, description=evolve(node.description, version=Feature.GO_TEMPLATES))),))
+    assert world.store.files.get_template_version(spec) < Feature.GO_TEMPLATES
 
 
 def test_file_update_is_checked_against_its_services_while_a_manager_is_older() -> None:
@@ -139,7 +143,7 @@ def test_arguments_of_a_container_need_no_newer_node_unless_they_are_misread() -
         spec = ServiceSpec("web", TaskSpec(ContainerSpec("a", args=(argument,), env=("F={{range .Items}}{{end}}",))))
         return FilesWorld().store.files.compute_template_version(spec)
 
-    assert compute_version(NEW_SYNTAX[0]) < GO_TEMPLATES_VERSION == compute_version('{{"\\u00e9"}}')
+    assert compute_version(NEW_SYNTAX[0]) < Feature.GO_TEMPLATES == compute_version('{{"\\u00e9"}}')
 
 
 def test_dispatcher_withholds_a_new_template_from_an_older_node() -> None:
@@ -152,7 +156,7 @@ def test_dispatcher_withholds_a_new_template_from_an_older_node() -> None:
         check_template_support(world.store, GetFile("session", task, CONFIG, "conf", FileNumber(1)), content)
 
     new = FileContent(NEW_SYNTAX[0].encode(), "golang")
-    send(GO_TEMPLATES_VERSION, new)
+    send(Feature.GO_TEMPLATES, new)
     send(OLD_VERSION, evolve(new, template=""))
     send(OLD_VERSION, FileContent(BASIC[0].encode(), "golang"))
     with pytest.raises(SwarmError, match="upgrade the node"):
@@ -168,4 +172,4 @@ def test_older_leader_rejects_requests_with_new_templates(text: str) -> None:
         DeployStack(StackDeclaration("shop", files=(file,))),
         DeployStack(StackDeclaration("shop", services=(make_spec(text),))),
     )
-    assert {compute_message_version(it) >= GO_TEMPLATES_VERSION for it in requests} == {text not in BASIC}
+    assert {compute_message_version(it) >= Feature.GO_TEMPLATES for it in requests} == {text not in BASIC}

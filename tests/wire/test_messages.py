@@ -12,10 +12,10 @@ from attrs import evolve
 
 import swarm.wire.messages.all  # noqa: F401
 from swarm.ca.identity import PeerRole
+from swarm.model.features import VERSION, Feature
 from swarm.model.ids import Version
 from swarm.model.specs import ClusterSettings, FileReference, HealthCheck, Port, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.versions import FILES_AND_NETWORKS_VERSION, NETWORK_OPTIONS_VERSION, PROCESS_HEALTH_VERSION, VERSION
 from swarm.runtime.message import Request
 from swarm.wire.codec import get_declaration
 from swarm.wire.messages.control import CreateService, UpdateClusterSettings
@@ -78,18 +78,18 @@ def test_request_with_newer_fields_gets_tag_that_older_nodes_reject() -> None:
     )
     create = get_declaration(CreateService(plain))
     assert get_wire_tag(create, CreateService(plain)) == create.tag
-    assert get_wire_tag(create, CreateService(secret)) == f"{create.tag}@{FILES_AND_NETWORKS_VERSION}"
+    assert get_wire_tag(create, CreateService(secret)) == f"{create.tag}@{Feature.FILES_AND_NETWORKS}"
     local = evolve(plain, ports=(Port(80, 80, address="127.0.0.1"),))
-    assert get_wire_tag(create, CreateService(local)) == f"{create.tag}@{NETWORK_OPTIONS_VERSION}"
+    assert get_wire_tag(create, CreateService(local)) == f"{create.tag}@{Feature.NETWORK_OPTIONS}"
     watched = evolve(plain, task=TaskSpec(ProcessSpec(("server",), health=HealthCheck(("CMD", "check")))))
-    assert get_wire_tag(create, CreateService(watched)) == f"{create.tag}@{PROCESS_HEALTH_VERSION}"
+    assert get_wire_tag(create, CreateService(watched)) == f"{create.tag}@{Feature.PROCESS_HEALTH}"
     network = get_declaration(CreateNetwork("a"))
     assert get_wire_tag(network, CreateNetwork("a")) == network.tag
-    assert get_wire_tag(network, CreateNetwork("a", is_internal=True)) == f"{network.tag}@{NETWORK_OPTIONS_VERSION}"
+    assert get_wire_tag(network, CreateNetwork("a", is_internal=True)) == f"{network.tag}@{Feature.NETWORK_OPTIONS}"
     settings = UpdateClusterSettings(Version(1), ClusterSettings(data_path_port=7789))
     assert (
         get_wire_tag(get_declaration(settings), settings)
-        == f"{get_declaration(settings).tag}@{NETWORK_OPTIONS_VERSION}"
+        == f"{get_declaration(settings).tag}@{Feature.NETWORK_OPTIONS}"
     )
     assert find_declaration_by_tag(f"{create.tag}@{VERSION}") is create
     for unknown in (f"{create.tag}@{VERSION + 1}", f"{create.tag}@", f"{create.tag}@x", f"none@{VERSION}", "@"):

@@ -16,10 +16,10 @@ from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorApiActor
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.model.alerts import Webhook
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.store.view import StoreView
 from swarm.plan.alerts import delivery
 from swarm.plan.alerts.payload import build_alert_request, build_test_request
-from swarm.plan.alerts.planner import list_managers_without_alerts
 from swarm.plan.alerts.webhooks import build_webhook, find_webhooks
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -140,7 +140,7 @@ class AlertNotifier(OperatorApiActor):
             alerts = view.alerts.all() if request.includes_resolved else view.alerts.list_firing()
             newest = islice(alerts, max(0, len(alerts) - LISTED_ALERTS_MAX), None)
             failing = sum(bool(webhook.failures) for webhook in view.alerts.list_webhooks())
-            return api.AlertList(tuple(newest), tuple(list_managers_without_alerts(view)), failing)
+            return api.AlertList(tuple(newest), tuple(view.versions.list_older_managers(Feature.ALERTS)), failing)
 
         self._serve_read(turn, False, build_reply)
 

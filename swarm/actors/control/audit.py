@@ -18,8 +18,8 @@ from swarm.actors.store.messages import ProposeChanges
 from swarm.ca.identity import PeerRole
 from swarm.model.audit import AuditRecord, AuditResult, Retention, format_record, sanitize_record
 from swarm.model.changes import AppendAudit
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
-from swarm.model.store.node_names import format_node_name
 from swarm.plan.audit.backlog import BATCH_RECORDS_MAX, TokenBuckets
 from swarm.plan.audit.query import AuditQuery, select_records
 from swarm.plan.audit.records import resolve_audit_record_names
@@ -77,7 +77,7 @@ class AuditApi(OperatorApiActor):
         view = await self._read_latest_view() if is_retry else self._local_view()
         resolved = [resolve_audit_record_names(view, record) for record in records]
         new = [record for record in resolved if not (is_retry and view.audit.has_recent_duplicate(record))]
-        if new and not view.audit.older_managers:
+        if new and view.versions.supports(Feature.ACCESS_CONTROL):
             groups = tuple([(AppendAudit(record),) for record in new])
             await self._store.ask(ProposeChanges(groups), timeout_s=COMMIT_TIMEOUT_S)
         for record in new:
@@ -109,7 +109,7 @@ class AuditApi(OperatorApiActor):
         with closing_sink(sink):
             await self._manager.router.audit.flush()
             view = await self._read_latest_view()
-            older = tuple(sorted(format_node_name(view, node_id) for node_id in view.audit.older_managers))
+            older = tuple(view.versions.list_older_managers(Feature.ACCESS_CONTROL))
             records, omitted = await run_in_slices(select_records(view.audit.list_pages(), query))
             for start in range(0, max(len(records), 1), RECORDS_PER_STREAM_ITEM):
                 await sink.send(AuditBatch(tuple(records[start : start + RECORDS_PER_STREAM_ITEM]), omitted, older))

@@ -27,6 +27,7 @@ from swarm.ca.tokens import (
     parse_token,
 )
 from swarm.model.changes import Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster
@@ -35,7 +36,6 @@ from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole, find_user_name_problem, is_in_stack
-from swarm.model.versions import ACCESS_TOKENS_VERSION
 from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
 from swarm.plan.access.tokens import authenticate_access_token, create_access_token, revoke_access_tokens
 from swarm.plan.nodes.manager_addresses import list_manager_addresses
@@ -43,7 +43,6 @@ from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.user_logins import accept_login, needs_invitation, revoke_credentials
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import handles
@@ -172,7 +171,7 @@ class UsersApi(OperatorApiActor):
         """Issue a user certificate and consume the login token. The transaction leaves all other users unchanged."""
         for _ in range(LOGIN_ATTEMPTS_MAX):
             view = await self._read_latest_view()
-            cluster, can_record = require_cluster(view), not list_older_managers(view, ACCESS_TOKENS_VERSION)
+            cluster, can_record = require_cluster(view), view.versions.supports(Feature.ACCESS_TOKENS)
             user = authenticate_token(cluster, request.token, self._clock.now())
             answer = await self._issue_certificate(cluster, request.csr_pem, user)
             peer = parse_peer(answer.pem)
@@ -262,7 +261,7 @@ class UsersApi(OperatorApiActor):
         async def decide(view: StoreView) -> tuple[Transaction, None]:
             cluster = require_cluster(view)
             uses = select_uses_to_store(cluster.people, request.uses)
-            if not uses or list_older_managers(view, ACCESS_TOKENS_VERSION):
+            if not uses or not view.versions.supports(Feature.ACCESS_TOKENS):
                 return (), None
             return (Update(evolve(cluster, people=apply_uses(cluster.people, uses))),), None
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.codec.plain import dumps
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import ClusterFile, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.files import are_basic_file_templates
-from swarm.model.versions import FILE_TEMPLATES_VERSION, GO_TEMPLATES_VERSION
 from swarm.plan.images.access import find_local_image_refusal, list_offered_image_names
 from swarm.plan.images.needs import extract_digest
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -122,7 +122,7 @@ def get_permitted_file(view: StoreView, node_id: NodeId, request: GetFile) -> Cl
         text = f"version {use.number} of {file_label} was removed; update the service so that its tasks use the latest version"
         raise SwarmError(ErrorCode.PRECONDITION, text)
     node = view.node(node_id)
-    if file.template and (node is None or node.description.version < FILE_TEMPLATES_VERSION):
+    if file.template and (node is None or node.description.version < Feature.FILE_TEMPLATES):
         raise SwarmError(
             ErrorCode.PRECONDITION, f"{file_label} is a template, which this node's version of swarm cannot expand"
         )
@@ -137,7 +137,7 @@ def check_template_support(view: StoreView, request: GetFile, content: FileConte
     """
     task = view.task(request.task_id)
     node = view.node(task.node_id) if task is not None and task.node_id else None
-    if not content.template or task is None or node is None or node.description.version >= GO_TEMPLATES_VERSION:
+    if not content.template or task is None or node is None or node.description.version >= Feature.GO_TEMPLATES:
         return
     spec = view.spec_of(task)
     if spec is not None and not are_basic_file_templates(spec, [content.data]):

@@ -27,12 +27,12 @@ from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VERSION
 from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.doctor.access_findings import find_excess_privileges

@@ -9,9 +9,9 @@ import trio
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.doctor.examiner import EXAMINATION_TIMEOUT_S, EXAMINER_ACTOR_NAME
+from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
-from swarm.model.versions import NODE_DIAGNOSTICS_VERSION
 from swarm.plan.doctor.facts import READY_STATE, ExaminationFailure, NodeFacts, TimedNodeFacts
 from swarm.plan.doctor.phrases import RESTART_COMMAND
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -56,7 +56,7 @@ async def _examine_once(manager: ManagerContext, node: Node) -> TimedNodeFacts |
         return ExaminationFailure(NODE_DOWN_MESSAGE)
     if node.status.state is not NodeState.READY:
         return ExaminationFailure(f"the node is {node.status.state.name.lower()}", may_return=True)
-    if node.description.version < NODE_DIAGNOSTICS_VERSION:
+    if node.description.version < Feature.NODE_DIAGNOSTICS:
         return ExaminationFailure("", UPGRADE_COMMAND, is_old=True)
     asked_at = manager.clock.now()
     try:

@@ -31,12 +31,12 @@ from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import ExecSpec, FileCopySpec
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import PORT_FORWARD_VERSION
 from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
 from swarm.plan.audit.backlog import RepeatFilter
 from swarm.plan.exec import can_exec, find_local_tasks, format_command, select_exec_task
@@ -327,7 +327,7 @@ class ExecRelay(Actor):
 def require_port_forward_support(view: StoreView, node_id: NodeId) -> None:
     """Raise PRECONDITION if the node runs a version that cannot forward ports."""
     node = view.node(node_id)
-    if node is not None and node.description.version < PORT_FORWARD_VERSION:
+    if node is not None and node.description.version < Feature.PORT_FORWARD:
         text = f"the task is on node {format_node_name(view, node_id)}, whose version of swarm cannot forward ports"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade that node, or name a task on another node"})
 

@@ -36,13 +36,13 @@ from swarm.ca.tokens import (
     parse_token,
 )
 from swarm.model.changes import Create, RefusalCode, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import ID_RANDOM_BYTES, Instant, NodeId, id_from_bytes
 from swarm.model.limited_tokens import LimitedToken, consume_token, find_valid_token
 from swarm.model.objects import Cluster, Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Membership, Role
 from swarm.model.store.view import StoreView
-from swarm.model.versions import RETIRED_CERTIFICATES_VERSION
 from swarm.plan.nodes.manager_addresses import list_manager_addresses
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
@@ -169,7 +169,7 @@ class CertificateAuthorityActor(Actor):
             cluster, node = _require_cluster(view), view.node(node_id)
             if node is None or node.certificate_serial != serial:
                 raise SwarmError(ErrorCode.OUT_OF_DATE, "a newer certificate has been issued to this node")
-            if any(node.manager and node.description.version < RETIRED_CERTIFICATES_VERSION for node in view.nodes()):
+            if not view.versions.supports(Feature.RETIRED_CERTIFICATES):
                 text = "the old certificates cannot be revoked until every manager has been upgraded"
                 raise SwarmError(ErrorCode.PRECONDITION, text)
             cutoffs = {

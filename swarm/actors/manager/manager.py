@@ -46,9 +46,9 @@ from swarm.actors.raft.start import MemberStartOptions
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
 from swarm.ca.identity import PeerRole
+from swarm.model.features import VERSION, Feature
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.store.node_names import format_node_name
-from swarm.model.versions import VERSION
 from swarm.plan.audit.records import describe_full_audit_log
 from swarm.plan.nodes.roles import may_join_raft
 from swarm.ports.network.net import DialError
@@ -322,6 +322,7 @@ async def _start_actors(
             node.entropy,
             get_node_name=lambda id: format_node_name(stores[0].view(), id),
             may_join=lambda id: may_join_raft(stores[0].view().node(id)),
+            would_lower_level=lambda id: stores[0].view().versions.would_lower_level(stores[0].view().node(id)),
         ),
     )
     started_at = node.clock.monotonic()
@@ -429,7 +430,7 @@ async def _audit_force_new_cluster(manager: ManagerContext, handle: ManagerHandl
         return
     # Lost managers of an older release block all records until the role manager notes that they have left Raft.
     with trio.move_on_after(OLDER_MANAGERS_WAIT_S):
-        while manager.view().audit.older_managers:  # noqa: ASYNC110  # rare and brief
+        while not manager.view().versions.supports(Feature.ACCESS_CONTROL):  # noqa: ASYNC110  # rare and brief
             await trio.sleep(LEADER_START_RETRY_DELAY_S)
     handle.has_unrecorded_force = False
     operation = AuditOperation("cluster.force-new", (f"node/{manager.node_id}",), "continues as the only manager")

@@ -54,9 +54,9 @@ from swarm.executors.capabilities import (
 )
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.features import VERSION
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import DiskSpace, NodeDescription, Resources
-from swarm.model.versions import VERSION
 from swarm.plan.nodes.offers import add_plugin_status
 from swarm.plan.published_ports.entries import PortKey
 from swarm.ports.published_ports.data_plane import DataPlane

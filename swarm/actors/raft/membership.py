@@ -21,8 +21,8 @@ from swarm.actors.raft.messages import (
     TransferLeadership,
 )
 from swarm.actors.raft.peers import PeerLinks
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId, RaftId
-from swarm.model.versions import VERSION
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.raft.rules.quorum import evaluate_removal
@@ -50,6 +50,7 @@ REACHABILITY_GRACE_S = 2.0
 manager may just be busy.
 """
 VERSION_TOO_OLD_MESSAGE = "this node runs an older version of swarm than the managers: upgrade it first"
+VERSION_UNREPORTED_MESSAGE = "this node has not reported its new version to the leader yet"
 DEMOTED_MESSAGE = "this node is now a worker: run `swarm node promote` to make it a manager again"
 RAFT_ID_MAX = (1 << 63) - 1
 UNSPECIFIED_HOSTS = frozenset({"0.0.0.0", "::", ""})
@@ -59,7 +60,7 @@ class MembershipActor(Actor):
     """The actor that serves requests to join and leave the Raft cluster.
 
     `get_node_name` returns a node's display name (by default its ID). `may_join` returns True if the node's desired role is
-    manager.
+    manager. `would_lower_level` returns True if the store records a version for the node that is below the cluster's.
     """
 
     def __init__(
@@ -69,12 +70,14 @@ class MembershipActor(Actor):
         entropy: Entropy,
         get_node_name: Callable[[NodeId], str] = lambda node_id: node_id,
         may_join: Callable[[NodeId], bool] = lambda node_id: True,
+        would_lower_level: Callable[[NodeId], bool] = lambda node_id: False,
     ) -> None:
         self._raft = raft
         self._links = links
         self._entropy = entropy
         self._name_of = get_node_name
         self._is_wanted = may_join
+        self._would_lower_level = would_lower_level
         self._operation_lock = trio.Lock()
 
     @handles(JoinRaft)
@@ -108,6 +111,9 @@ class MembershipActor(Actor):
                 return await self._build_join_reply(RaftId(existing.raft_id))
             if request.version < VERSION:
                 raise SwarmError(ErrorCode.PRECONDITION, VERSION_TOO_OLD_MESSAGE)
+            if self._would_lower_level(node_id):
+                # The node has just been upgraded. As a member, it would switch features off until its agent registers.
+                raise SwarmError(ErrorCode.PRECONDITION, VERSION_UNREPORTED_MESSAGE)
             if not self._is_wanted(node_id):
                 # The node was demoted while offline and will leave as soon as it has its new certificate. A member that
                 # leaves without being removed still counts toward the quorum size.

@@ -44,6 +44,7 @@ from swarm.model.changes import AppendAudit, Kind, Transaction
 from swarm.model.codec.changes import decode_transactions
 from swarm.model.codec.plain import CodecError
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import Version
 from swarm.model.objects import StoreObject
 from swarm.model.specs import RaftSettings
@@ -171,7 +172,7 @@ class StoreActor(Actor):
         """Append the request's audit record to each transaction, so that a change and its record commit atomically."""
         now = audited.record.at if self._clock is None else self._clock.now()
         records = [record_transaction(self._store, group, audited.record, now) for group in proposal.groups]
-        if not self._store.audit.older_managers:
+        if self._store.versions.supports(Feature.ACCESS_CONTROL):
             proposal.groups = [
                 (*group, AppendAudit(record)) for group, record in zip(proposal.groups, records, strict=True)
             ]

@@ -14,12 +14,12 @@ from swarm.actors.volumes.followed import HEARTBEAT_INTERVAL_S, STORE_WATCH_WIND
 from swarm.actors.volumes.node_requests import build_promotion_request, build_requests_by_node
 from swarm.actors.volumes.reports import check_directories, record_request_failure
 from swarm.model.changes import Kind, Transaction
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_GENERATIONS_VERSION
 from swarm.plan.volumes.admission import admit_task
-from swarm.plan.volumes.directories import build_volume_transaction, do_managers_support_version
+from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
 from swarm.plan.volumes.migration import apply_copy_pass_report
 from swarm.plan.volumes.reconcile import apply_directory_report
@@ -77,7 +77,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
     def _send_requests(self, view: StoreView) -> None:
         self._requests, self._requests_version = build_requests_by_node(view), view.version
         self._has_requests = bool(self._requests)
-        self._wants_reports = self._wants_reports or do_managers_support_version(view, VOLUME_GENERATIONS_VERSION)
+        self._wants_reports = self._wants_reports or view.versions.supports(Feature.VOLUME_GENERATIONS)
         self._send_requests_to(list(self._followers))
 
     def _send_requests_to(self, node_ids: list[NodeId]) -> None:
@@ -94,7 +94,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
         def decide(view: StoreView) -> Transaction:
             node = view.node(node_id)
-            if node is None or not do_managers_support_version(view, VOLUME_GENERATIONS_VERSION):
+            if node is None or not view.versions.supports(Feature.VOLUME_GENERATIONS):
                 return ()
             return apply_directory_report(view, node, directories, self._clock.now(), self._manager.entropy)
 
@@ -109,7 +109,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
             node, task = view.node(node_id), view.task(request.task_id)
             if node is None or task is None or task.node_id != node_id:
                 return (), api.TaskAdmission("the managers have no record of this task on this node")
-            if not do_managers_support_version(view, VOLUME_GENERATIONS_VERSION):
+            if not view.versions.supports(Feature.VOLUME_GENERATIONS):
                 return (), api.TaskAdmission()
             now, ids = self._clock.now(), self._manager.entropy
             decision = admit_task(view, node, task, directories, now, ids, is_starting=request.is_starting)

@@ -12,11 +12,11 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, fail, is_unreachable
 from swarm.commands.common.daemon_version import find_pending_restart
 from swarm.commands.common.progress import ProgressDisplay
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import build_node_names
-from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.leaderless import UnreachableManager, diagnose_without_leader
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline
@@ -87,7 +87,7 @@ def _correct_version_findings(context: Context, findings: tuple[Finding, ...]) -
         return findings  # The examination itself succeeded, so its findings are still worth showing.
     names = build_node_names(view.node for view in views)
     corrected: dict[str, Finding] = {}
-    if any(view.leader and view.node.description.version <= RELEASES_VERSION for view in views):
+    if any(view.leader and view.node.description.version <= Feature.RELEASES for view in views):
         findings = tuple(finding for finding in findings if finding.check != Check.VERSION)
         for node, newest in iter_outdated_nodes(view.node for view in views):
             text = (

@@ -12,7 +12,7 @@ rejecting requests instead (`find_retry_time`), and may exceed their limits by t
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from itertools import dropwhile, takewhile
 from operator import attrgetter
 from typing import Final
@@ -20,9 +20,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from swarm.model.audit import AuditPage, AuditRecord, Retention
-from swarm.model.ids import Instant, NodeId, Version
-from swarm.model.objects import Node
-from swarm.model.versions import ACCESS_CONTROL_VERSION
+from swarm.model.ids import Instant, Version
 
 
 @frozen
@@ -138,20 +136,12 @@ class _AuditPartition:
 
 
 class AuditTable:
-    """The table of all audit records. It also tracks the managers that are too old to apply such records."""
+    """The table of all audit records."""
 
-    __slots__ = ("_older_managers", "_parts")
+    __slots__ = ("_parts",)
 
     def __init__(self) -> None:
         self._parts = {retention: _AuditPartition() for retention in Retention}
-        self._older_managers: set[NodeId] = set()
-
-    @property
-    def older_managers(self) -> Collection[NodeId]:
-        """The managers whose version is too old to apply audit records, and that would halt if they received one. No
-        audit record may be proposed while such a manager is a Raft member.
-        """
-        return self._older_managers
 
     def list_pages(self) -> list[AuditPage]:
         """Return all pages. They are immutable, so later changes do not affect the list."""
@@ -210,21 +200,3 @@ class AuditTable:
         history = part.get_or_create_history(page.records[0].principal)
         history.pages.append(page)
         part.adjust_totals(history, len(page.records), page.size_bytes)
-
-    def put_node(self, before: Node | None, after: Node | None) -> None:
-        """Update `older_managers` after a node has changed.
-
-        Only Raft members count. An older worker that is promoted never becomes a member, because the leader rejects it,
-        so it cannot disable the log. For the same reason, a member that has not reported its description yet is not
-        considered older.
-        """
-        if before is not None:
-            self._older_managers.discard(before.id)
-        is_member = after is not None and after.manager is not None
-        if (
-            after is not None
-            and is_member
-            and after.description.hostname
-            and after.description.version < ACCESS_CONTROL_VERSION
-        ):
-            self._older_managers.add(after.id)

@@ -29,7 +29,7 @@ def format_node_name(view: StoreView, id: NodeId) -> str:
     """
     node = view.node(id) if id else None
     hostname = "" if node is None else node.description.hostname
-    return _format_node_display_name(id, hostname, view.count_nodes_with_hostname(hostname) > 1)
+    return format_node_display_name(id, hostname, view.count_nodes_with_hostname(hostname) > 1)
 
 
 def format_task_name(view: StoreView, task: Task) -> str:
@@ -56,7 +56,7 @@ def build_node_names(nodes: Iterable[Node]) -> dict[NodeId, str]:
     """Return the display names of all nodes, for callers that have the complete node list but no store view."""
     hostnames = {node.id: node.description.hostname for node in nodes}
     count = Counter(hostnames.values())
-    return {id: _format_node_display_name(id, hostname, count[hostname] > 1) for id, hostname in hostnames.items()}
+    return {id: format_node_display_name(id, hostname, count[hostname] > 1) for id, hostname in hostnames.items()}
 
 
 def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
@@ -69,7 +69,8 @@ def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
     return f"{user}{mark}{names.get(NodeId(node)) or node}"
 
 
-def _format_node_display_name(id: NodeId, hostname: str, is_shared: bool) -> str:
+def format_node_display_name(id: NodeId, hostname: str, is_shared: bool) -> str:
+    """Return a node's display name. `is_shared` is True if another node has the same hostname."""
     return f"{hostname}{NODE_NAME_SEPARATOR}{id[:ID_PREFIX_LENGTH]}" if hostname and is_shared else hostname or id
 
 

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 
 from swarm.model.cluster_files import list_used_files
+from swarm.model.features import Feature
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Node, Revision, make_name_key
 from swarm.model.rules.limits import list_template_strings
@@ -20,7 +21,6 @@ from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 from swarm.model.templates.files import are_basic_file_templates
 from swarm.model.templates.specs import has_only_basic_templates
 from swarm.model.text.templates import ExpansionBudget
-from swarm.model.versions import GO_TEMPLATES_VERSION
 
 CACHED_TEMPLATE_VERSIONS_MAX = 1024
 """The maximum number of specs whose template version is cached. The cache keeps these specs in memory."""
@@ -82,7 +82,7 @@ class FileTable:
         is_basic = has_only_basic_templates(spec, ExpansionBudget()) and are_basic_file_templates(
             spec, self._list_templates(spec)
         )
-        return FIRST_PROTOCOL_VERSION if is_basic else GO_TEMPLATES_VERSION
+        return FIRST_PROTOCOL_VERSION if is_basic else Feature.GO_TEMPLATES
 
     def get_template_version(self, spec: ServiceSpec) -> int:
         """Return the protocol version that a node needs for the spec's templates, as far as it excludes any node.
@@ -156,7 +156,7 @@ class FileTable:
         """Apply the creation, update or removal of a node."""
         for node, change in ((before, -1), (after, 1)):
             # A node that has just joined has not reported its version yet, and gets no tasks until it does.
-            if node is not None and node.description.hostname and node.description.version < GO_TEMPLATES_VERSION:
+            if node is not None and node.description.hostname and node.description.version < Feature.GO_TEMPLATES:
                 self._older_node_count += change
 
     def put_stack_part(self, before: StackPart | None, after: StackPart | None) -> None:

@@ -98,7 +98,6 @@ class StoreTables:
         self.networks = NetworkTable()
         self.published = PublishedPortTable()
         self.routes = RouteTable()
-        self.versions = VersionTable()
         self.volumes = VolumeTable()
         self.stacks = StackTable()
         self._cluster: Cluster | None = None
@@ -109,6 +108,7 @@ class StoreTables:
         self._names: dict[str, ServiceId] = {}
         self._hostnames: Counter[str] = Counter()
         self.images = ImagePlatformTable()
+        self.versions = VersionTable(self._hostnames)
         self.gpus = GpuVendorTable()
         self._holders: dict[NodeId, NodeTaskTotals] = {}
         self._pending: dict[TaskId, None] = {}
@@ -290,7 +290,6 @@ class StoreTables:
 
     def _put_node(self, before: Node | None, after: Node | None) -> None:
         self._update_hostname_counts(before, after)
-        self.audit.put_node(before, after)
         self.versions.put_node(before, after)
         self.images.put_node(before, after)
         self.files.put_node(before, after)

@@ -7,17 +7,21 @@ has not described itself yet is not considered older.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
+from swarm.model.store.node_names import format_node_display_name
 
 
 class VersionTable:
     """The Raft members that run an older protocol version than this release."""
 
-    __slots__ = ("_level", "_older")
+    __slots__ = ("_hostname_counts", "_level", "_older")
 
-    def __init__(self) -> None:
+    def __init__(self, hostname_counts: Mapping[str, int]) -> None:
+        self._hostname_counts = hostname_counts
         self._older: dict[NodeId, Node] = {}
         self._level = VERSION
 
@@ -31,8 +35,13 @@ class VersionTable:
         return feature <= self._level
 
     def list_older_managers(self, feature: int) -> list[str]:
-        """Return the sorted hostnames of the Raft members that lack a feature, for use in messages."""
-        return sorted(node.description.hostname for node in self._older.values() if node.description.version < feature)
+        """Return the sorted names of the Raft members that lack a feature, for use in messages."""
+        older = [(id, it.description.hostname) for id, it in self._older.items() if it.description.version < feature]
+        return sorted(format_node_display_name(id, name, self._hostname_counts[name] > 1) for id, name in older)
+
+    def would_lower_level(self, node: Node | None) -> bool:
+        """Return True if the level would fall if the node became a member with the version that it last reported."""
+        return node is not None and bool(node.description.hostname) and node.description.version < self._level
 
     def put_node(self, before: Node | None, after: Node | None) -> None:
         """Update the index after a node has changed."""

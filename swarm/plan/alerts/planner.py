@@ -20,14 +20,13 @@ from swarm.model.alerts import Alert, AlertKind
 from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.hidden import redact_mount_passwords
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Cluster, Node, Service, Task, Volume
 from swarm.model.stacks import Release, Stack
 from swarm.model.states import NodeState
-from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ALERTS_VERSION
 from swarm.plan.alerts.backups import (
     ALL_BACKUPS_KEY,
     BACKUP_CONDITIONS,
@@ -171,7 +170,7 @@ class AlertsPlanner:
             if times := [time for time in (due_at, recheck_at, expires_at) if time is not None]:
                 wake[key] = min(times)
         # An older manager would halt on an alert. The timers stay expired, so the next recheck tries again.
-        if not changes or list_managers_without_alerts(view):
+        if not changes or not view.versions.supports(Feature.ALERTS):
             return Plan(memory, (), wake, tuple(again))
         return Plan(memory, ((*changes, *_prune_resolved_alerts(view)),), wake, tuple(again))
 
@@ -280,18 +279,6 @@ def _prune_resolved_alerts(view: StoreView) -> Iterator[Delete]:
         resolved = (alert for alert in view.alerts.all() if not alert.is_firing)
         for alert in nsmallest(excess, resolved, key=lambda alert: alert.resolved_number):
             yield Delete(Kind.ALERT, alert.id)
-
-
-def list_managers_without_alerts(view: StoreView) -> list[str]:
-    """Return the names of the Raft members that are too old to store alerts.
-
-    An older worker that was promoted does not count. The leader never admits it, and it must not silence all alerts.
-    """
-    return [
-        format_node_name(view, node.id)
-        for node in view.nodes()
-        if node.manager is not None and node.description.hostname and node.description.version < ALERTS_VERSION
-    ]
 
 
 def sanitize_alert_text(text: str, bytes_max: int = ALERT_TEXT_BYTES_MAX) -> str:

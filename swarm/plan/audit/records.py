@@ -12,14 +12,14 @@ from attrs import evolve
 from swarm.model.alerts import Webhook
 from swarm.model.audit import ANONYMOUS_USER, LOGIN_ACTION, AuditRecord, AuditResult, Retention, sanitize_record
 from swarm.model.changes import AppendAudit, Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Volume
-from swarm.model.states import Role, UpdateState
+from swarm.model.states import UpdateState
 from swarm.model.store.audit_table import USER_PARTITIONS
 from swarm.model.store.node_names import format_author_name, format_node_name, format_task_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, UserRole
-from swarm.model.versions import ACCESS_TOKENS_VERSION
 from swarm.model.volumes.csi import CsiVolume
 
 ID_PREFIX_LENGTH_MIN: Final = 2
@@ -32,15 +32,9 @@ def resolve_audit_record_names(view: StoreView, record: AuditRecord) -> AuditRec
     """
     user = format_author_name(view, record.author) if record.author else ANONYMOUS_USER
     objects = tuple(dict.fromkeys(_resolve_object_name(view, text) for text in record.objects))
-    if record.credential and not _can_store_credentials(view):
+    if record.credential and not view.versions.supports(Feature.ACCESS_TOKENS):
         record = evolve(record, credential="")  # an older manager would drop the field, and its store would differ
     return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_retention(view, record)))
-
-
-def _can_store_credentials(view: StoreView) -> bool:
-    """Return whether every manager that has reported its version knows `AuditRecord.credential`."""
-    managers = (node.description for node in view.nodes() if Role.MANAGER in (node.role, node.spec.desired_role))
-    return all(manager.version >= ACCESS_TOKENS_VERSION for manager in managers if manager.hostname)
 
 
 def describe_full_audit_log(view: StoreView, record: AuditRecord) -> str:

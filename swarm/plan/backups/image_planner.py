@@ -14,12 +14,12 @@ from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import IMAGES_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Service
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.backups.images import find_image_backups, find_needed_images, find_target_images
 from swarm.plan.backups.operations import queue_operation
 from swarm.plan.backups.schedule import is_misdated
@@ -82,7 +82,7 @@ def has_live_holder(holders: Iterable[Node]) -> bool:
 
 def _can_run_jobs(node: Node) -> bool:
     description = node.description
-    is_capable = description.version >= BACKUPS_VERSION and "docker" in description.executors
+    is_capable = description.version >= Feature.BACKUPS and "docker" in description.executors
     return is_capable and node.status.state is NodeState.READY
 
 

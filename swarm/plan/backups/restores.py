@@ -21,12 +21,12 @@ from swarm.model.backups.operations import BackupOperation, OperationKind, Opera
 from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
 from swarm.plan.volumes.migration import is_node_lost
 from swarm.plan.volumes.swap import (
@@ -224,7 +224,7 @@ def _follow_swap(view: StoreView, operation: BackupOperation, now: Instant) -> T
     error = next((f"node {hostname} cannot complete the swap: {text}" for text in errors if text), "")
     if error:  # the node knows only the container that is in the way, and a service would replace a stopped container
         error = describe_untracked_consumer(view, list_destinations(operation), node.id) or error
-    if node.description.version < BACKUPS_VERSION:
+    if node.description.version < Feature.BACKUPS:
         error = f"node {hostname} runs an older version of swarm; upgrade it to complete the swap"
     error = f"node {hostname} is down, and completes the swap when it returns" if is_node_lost(node) else error
     return () if error == operation.error else (Update(evolve(operation, error=error)),)

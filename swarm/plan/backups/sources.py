@@ -19,12 +19,12 @@ from attrs import evolve, frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.repositories import BackupRepository
 from swarm.model.changes import Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import Volume
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.model.volumes.replicas import ReplicationRound, VolumeReplica
 from swarm.plan.backups.operations import LEADER_KINDS, RESTORE_KINDS
 from swarm.plan.backups.recovery_state import is_volume_recovering
@@ -94,7 +94,7 @@ def find_node_problem(view: StoreView, node_id: NodeId) -> str:
         return f"node {name} has left the cluster"
     if node.status.state is NodeState.DOWN:
         return f"node {name} is down"
-    if node.description.version < BACKUPS_VERSION:
+    if node.description.version < Feature.BACKUPS:
         return f"node {name} runs an earlier release that cannot make or restore backups: upgrade it"
     if "docker" not in node.description.executors:
         return f"node {name} has no Docker Engine"

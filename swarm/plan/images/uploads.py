@@ -17,16 +17,15 @@ from collections.abc import Iterator, Sequence
 from attrs import frozen
 
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.image import find_image_problem, is_immutable_reference, to_familiar_name
 from swarm.model.objects import Node
 from swarm.model.specs import ContainerSpec, HostedImage, Platform, SharedName
-from swarm.model.states import Availability, NodeState, Role, TaskState
-from swarm.model.store.node_names import format_node_name
+from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input, truncate_input
 from swarm.model.users import USER_PREFIX, User, UserRole, is_in_stack, owns_name, owns_stack
-from swarm.model.versions import IMAGE_UPLOADS_VERSION
 from swarm.plan.formatting import format_size
 from swarm.plan.images.access import find_owner_stack, list_stacks, make_image_name_test
 from swarm.plan.images.needs import find_image_consumers
@@ -107,12 +106,9 @@ def find_uploading_deployer(view: StoreView, user_name: str, name: str) -> User 
 
 def require_upload_support(view: StoreView) -> None:
     """Raise NOT_FOUND if a manager is too old for uploads. As the leader, it would let engines tag uploaded images."""
-    for node in view.nodes():
-        if node.role is Role.MANAGER and node.description.version < IMAGE_UPLOADS_VERSION:
-            text = f"images cannot be uploaded yet: manager {format_node_name(view, node.id)} has an older version of swarm"
-            raise SwarmError(
-                ErrorCode.NOT_FOUND, text, {"hint": "upgrade all managers, or push the image to a registry"}
-            )
+    if older := view.versions.list_older_managers(Feature.IMAGE_UPLOADS):
+        text = f"images cannot be uploaded yet: manager {older[0]} has an older version of swarm"
+        raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "upgrade all managers, or push the image to a registry"})
 
 
 def choose_upload_target(
@@ -155,7 +151,7 @@ def _list_receiving_nodes(view: StoreView, name: str, platform: Platform) -> lis
     able = [node for node in engines if can_run_image(node.description.platform, platform)]
     if not able:
         raise make_platform_error(name, platform, engines)
-    current = [node for node in able if node.description.version >= IMAGE_UPLOADS_VERSION]
+    current = [node for node in able if node.description.version >= Feature.IMAGE_UPLOADS]
     if not current:
         text = f"cannot upload image {name}: all nodes that can run it have an older version of swarm"
         raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": "upgrade one of them, or push the image to a registry"})

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.specs import IngressSettings
 from swarm.model.states import Membership
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.formatting import format_list, truncate_text
 from swarm.plan.ingress.nodes import matches_ingress_constraints
 from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
@@ -52,7 +52,7 @@ def is_selected_for_ingress(settings: IngressSettings, node: Node) -> bool:
 def describe_proxy_failure(view: StoreView, node: Node) -> str:
     """Explain why a node that is selected for ingress serves no routes. Return an empty string if it serves them."""
     description = node.description
-    reason = OLD_NODE_MESSAGE if description.version < ROUTES_VERSION else description.proxy_error
+    reason = OLD_NODE_MESSAGE if description.version < Feature.ROUTES else description.proxy_error
     return (
         reason and f"{format_node_name(view, node.id)} serves no routes: {truncate_text(reason, NODE_TEXT_CHARS_MAX)}"
     )

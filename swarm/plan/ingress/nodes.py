@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.specs import IngressSettings
 from swarm.model.states import Membership
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ROUTES_VERSION
 
 
 def matches_ingress_constraints(settings: IngressSettings, node: Node) -> bool:
@@ -22,7 +22,7 @@ def is_ingress_node(settings: IngressSettings, node: Node) -> bool:
     """Return True if the node runs a proxy while the cluster has routes. A drained or unreachable node still does."""
     return (
         node.spec.membership is Membership.ACCEPTED
-        and node.description.version >= ROUTES_VERSION
+        and node.description.version >= Feature.ROUTES
         and matches_ingress_constraints(settings, node)
     )
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
+from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.networks.directory import get_node_address, is_discoverable
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.versioned_table import VersionedTable
@@ -232,5 +232,5 @@ def _build_peer(node: Node) -> NetworkPeer:
         node.number,
         node.status.state.is_unreachable,
         node.description.tunnel_keys,
-        is_relay=node.description.version >= ROUTES_VERSION and not _supports_mesh(node),
+        is_relay=node.description.version >= Feature.ROUTES and not _supports_mesh(node),
     )

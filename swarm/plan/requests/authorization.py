@@ -12,13 +12,13 @@ from attrs import evolve
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.cluster_files import list_used_files
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Stack
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
-from swarm.model.versions import ACCESS_CONTROL_VERSION
 from swarm.model.volumes.replicas import ReplicationPolicy
 from swarm.plan.access.backups import authorize_policy_change
 from swarm.plan.access.requirements import describe_image_refusal
@@ -31,7 +31,6 @@ from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
 from swarm.plan.requests.routes import admit_routes
-from swarm.plan.requests.transactions import list_older_managers
 
 
 def find_author(view: StoreView, author: NodeId) -> User | None:
@@ -95,7 +94,7 @@ def _find_current_spec(view: StoreView, id: ServiceId) -> ServiceSpec | None:
 
 def _apply_confinement(view: StoreView, user: User | None, revision: Revision) -> ServiceSpec:
     confinement = choose_confinement(view, user, revision.spec, _find_current_spec(view, revision.service_id))
-    if confinement is not None and list_older_managers(view, ACCESS_CONTROL_VERSION):
+    if confinement is not None and not view.versions.supports(Feature.ACCESS_CONTROL):
         confinement = None  # an older manager would drop the field, and its copy of the store would differ
     return revision.spec if confinement == revision.spec.confinement else evolve(revision.spec, confinement=confinement)
 

@@ -6,14 +6,13 @@ from attrs import evolve
 
 from swarm.model.addresses.subnets import compute_virtual_ips_max
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ENDPOINT_MODE_VERSION
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers, list_networks_without_vip
-from swarm.plan.requests.transactions import list_older_managers
 
 
 def resolve_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSpec, tuple[str, ...]]:
@@ -23,7 +22,7 @@ def resolve_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSp
     if spec.endpoint_mode is not EndpointMode.AUTO:
         return spec, ()
     virtual, listed = (evolve(spec, endpoint_mode=mode) for mode in (EndpointMode.VIP, EndpointMode.DNSRR))
-    if list_older_managers(view, ENDPOINT_MODE_VERSION):
+    if not view.versions.supports(Feature.ENDPOINT_MODE):
         return listed, ()
     stored = view.get_service_by_name(spec.name) or Service(ServiceId(""), spec)
     full = list_networks_without_vip(view, allocate_vip_numbers(view, evolve(stored, spec=virtual)))

@@ -34,6 +34,7 @@ from swarm.model.addresses.subnets import (
 )
 from swarm.model.changes import Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, Instant
 from swarm.model.objects import Network, Service, Task, TaskAddress, make_network_key
 from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
@@ -43,7 +44,6 @@ from swarm.model.states import NetworkMode
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.model.versions import ATTACHABLE_NETWORKS_VERSION, SMALL_NETWORKS_VERSION
 from swarm.plan.networks.directory import is_discoverable, is_node_attached
 from swarm.plan.networks.virtual_ips import compute_virtual_address
 from swarm.plan.nodes.manager_addresses import map_manager_addresses
@@ -54,7 +54,6 @@ from swarm.plan.requests.in_use import (
     refuse_if_blocked,
 )
 from swarm.plan.requests.parameters import CreateNetworkParameters, ListItemGuard
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.requests.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 
 RESERVED_NETWORK_NAMES = frozenset({*map(str, NetworkMode), "bridge", "none"})
@@ -93,7 +92,7 @@ def build_network(view: StoreView, request: CreateNetworkParameters, now: Instan
     )
     number = _allocate_network_number(view)
     subnet_ipv6 = _choose_ipv6_subnet(view, request, number)
-    older = list_older_managers(view, ATTACHABLE_NETWORKS_VERSION) if request.is_attachable else []
+    older = view.versions.list_older_managers(Feature.ATTACHABLE_NETWORKS) if request.is_attachable else []
     network = Network(
         request.name,
         number,
@@ -165,7 +164,7 @@ def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
     versions = [node.description.version for node in view.nodes() if node.description.hostname]
     is_small = (
         len(view.networks.all()) >= LARGE_SUBNETS_MAX
-        and min(versions, default=SMALL_NETWORKS_VERSION) >= SMALL_NETWORKS_VERSION
+        and min(versions, default=Feature.SMALL_NETWORKS) >= Feature.SMALL_NETWORKS
     )
     return [small] if is_small else [(LARGE_SUBNET_PREFIX_LENGTH, 0), small]
 

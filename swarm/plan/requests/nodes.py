@@ -8,13 +8,13 @@ from attrs import evolve
 
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node, Task
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import build_fence_transaction
 from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, find_unleased_tasks, list_possibly_running_tasks
@@ -41,9 +41,9 @@ def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -
         raise SwarmError(
             ErrorCode.PRECONDITION, text, {"hint": "run `swarm node promote` to promote another node first"}
         )
-    # An older node cannot read a Raft log with backup targets. As a manager, it would also block backups and restores.
+    # An older node cannot read a Raft log with backup targets.
     is_promotion = node.spec.desired_role is Role.WORKER and spec.desired_role is Role.MANAGER
-    is_older = bool(node.description.hostname) and node.description.version < BACKUPS_VERSION
+    is_older = bool(node.description.hostname) and node.description.version < Feature.BACKUPS
     if is_promotion and is_older and view.backups.list_targets():
         text = f"node {name} runs an older version of swarm, and cannot be a manager of a cluster with backup targets"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade that node first"})

@@ -6,6 +6,7 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.one_off import OneOff, build_one_off_spec
@@ -15,12 +16,10 @@ from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole
-from swarm.model.versions import ONE_OFF_TASKS_VERSION
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.quotas import describe_one_off_quota_excess, find_missing_limits
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.lookup import find_node, find_service, find_task
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 
 ONE_OFF_TASKS_PER_SERVICE_MAX = 64
@@ -30,7 +29,7 @@ SLOT_DIGITS_MAX = 9
 
 def check_cluster_supports_one_off_tasks(view: StoreView) -> None:
     """Raise PRECONDITION if any manager runs a version without one-off tasks."""
-    if older := list_older_managers(view, ONE_OFF_TASKS_VERSION):
+    if older := view.versions.list_older_managers(Feature.ONE_OFF_TASKS):
         text = f"one-off tasks need a newer version of swarm on these managers: {', '.join(older)}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade every manager, or use `swarm exec`"})
 

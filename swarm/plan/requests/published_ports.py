@@ -14,14 +14,14 @@ from swarm.model.addresses.published_ports import MESH_PLUGIN, PUBLISHED_FIRST, 
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.addresses.tunnels import TUNNEL_PROBE_PORT
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.placement.resources import HostPort
 from swarm.model.published_ports import inherit_port_assignments, list_host_ports, list_ingress_ports
 from swarm.model.specs import Port, ServiceSpec
-from swarm.model.states import Availability, NodeState, PortProtocol, PublishMode, Role
+from swarm.model.states import Availability, NodeState, PortProtocol, PublishMode
 from swarm.model.store.view import StoreView
-from swarm.model.versions import INGRESS_PORTS_VERSION
 from swarm.plan.nodes.manager_addresses import list_manager_ports
 
 LISTED_NODES_MAX = 10
@@ -94,11 +94,9 @@ def _resolve_publish_mode(view: StoreView, port: Port) -> Port:
 
 def _is_ingress_supported(view: StoreView) -> bool:
     """Return True if every manager can store ingress ports and at least one schedulable node can serve them."""
-    nodes = view.nodes()
-    managers = [node for node in nodes if Role.MANAGER in (node.role, node.spec.desired_role)]
-    return all(node.description.version >= INGRESS_PORTS_VERSION for node in managers) and any(
+    return view.versions.supports(Feature.INGRESS_PORTS) and any(
         MESH_PLUGIN in node.description.plugins
-        for node in nodes
+        for node in view.nodes()
         if node.spec.availability is Availability.ACTIVE and node.status.state is not NodeState.DOWN
     )
 

@@ -18,13 +18,13 @@ from swarm.ca.signing import SERIAL_RANDOM_BYTES
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Cluster, JoinTokens, Node, RootRotation
 from swarm.model.rules.external_ca import check_external_ca_urls
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ROOT_ROTATION_VERSION
 from swarm.plan.nodes.root_rotation import compute_rotation_deadline, has_rotated_certificate
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.parameters import RandomBytesSource, RotateRootParameters
@@ -148,7 +148,7 @@ def _require_rotation_support(view: StoreView) -> None:
     older = [
         format_node_name(view, node.id)
         for node in view.nodes()
-        if node.description.version < ROOT_ROTATION_VERSION and node.description.hostname
+        if node.description.version < Feature.ROOT_ROTATION and node.description.hostname
     ]
     if older:
         subject_and_verb = (

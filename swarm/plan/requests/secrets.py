@@ -15,6 +15,7 @@ from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.cluster_files import list_used_files, make_auth_reference, replace_file_versions
 from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, make_name_key
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
@@ -31,7 +32,6 @@ from swarm.model.templates.files import (
 )
 from swarm.model.text.quote import quote_input
 from swarm.model.text.templates import ExpansionBudget
-from swarm.model.versions import GO_TEMPLATES_VERSION
 from swarm.plan.ingress.logins import check_login_secret
 from swarm.plan.requests.in_use import (
     find_current_consumers,
@@ -40,7 +40,7 @@ from swarm.plan.requests.in_use import (
     refuse_if_blocked,
 )
 from swarm.plan.requests.parameters import CreateFileParameters, ListItemGuard, UpdateFileParameters
-from swarm.plan.requests.transactions import list_older_managers, require_manager_version
+from swarm.plan.requests.transactions import require_manager_version
 from swarm.plan.requests.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.plan.services.revise import is_job, revise_service
 
@@ -218,11 +218,11 @@ def _validate_template(view: StoreView, file: ClusterFile) -> None:
         return
     if error := find_file_template_error(file.data):
         raise SwarmError(ErrorCode.INVALID, describe_file_error(file.kind, file.name, error))
-    if list_older_managers(view, GO_TEMPLATES_VERSION):
+    if not view.versions.supports(Feature.GO_TEMPLATES):
         specs = [service.spec for service in _find_consumers(view, file.kind, file.name)]
         is_basic = has_basic_syntax(file.data, ExpansionBudget())
         if not is_basic or not all(are_basic_file_templates(spec, [file.data]) for spec in specs):
-            require_manager_version(view, GO_TEMPLATES_VERSION)
+            require_manager_version(view, Feature.GO_TEMPLATES)
 
 
 def _check_transaction_size(file: ClusterFile, transaction: Transaction, service_count: int) -> None:

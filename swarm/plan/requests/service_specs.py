@@ -5,10 +5,10 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.canonical_form import keep_stored_notation
+from swarm.model.features import Feature
 from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.versions import IMAGE_PLATFORMS_VERSION
 from swarm.plan.images.platforms import get_registry_platforms
 from swarm.plan.requests.csi_volumes import apply_csi_volume_rules
 from swarm.plan.requests.endpoints import resolve_endpoint_mode
@@ -16,7 +16,6 @@ from swarm.plan.requests.networks import resolve_network_names
 from swarm.plan.requests.published_ports import assign_published_ports, resolve_publish_modes
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.requests.services import TemplateCheck, check_spec
-from swarm.plan.requests.transactions import list_older_managers
 
 
 def normalize_service_spec(
@@ -49,7 +48,7 @@ def drop_unusable_image_platforms(view: StoreView, spec: ServiceSpec) -> Service
     The user has not asked for them, so an older manager is no reason to refuse the service.
     """
     if spec.image_platforms is None or (
-        get_registry_platforms(spec) and not list_older_managers(view, IMAGE_PLATFORMS_VERSION)
+        get_registry_platforms(spec) and view.versions.supports(Feature.IMAGE_PLATFORMS)
     ):
         return spec
     return evolve(spec, image_platforms=None)

@@ -16,6 +16,7 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_spread_label
 from swarm.model.changes import Create, Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.gpus import NVIDIA, format_gpu_kind
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.image import abbreviate_image
@@ -30,7 +31,6 @@ from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.specs import warn_about_unexpanded_templates
 from swarm.model.text.quote import quote_input
-from swarm.model.versions import GO_TEMPLATES_VERSION
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
@@ -43,7 +43,7 @@ from swarm.plan.requests.networks import resolve_network_names, warn_about_unpub
 from swarm.plan.requests.published_ports import assign_published_ports
 from swarm.plan.requests.routes import warn_about_routes
 from swarm.plan.requests.secrets import pin_file_versions
-from swarm.plan.requests.transactions import list_older_managers, make_out_of_date_error, require_manager_version
+from swarm.plan.requests.transactions import make_out_of_date_error, require_manager_version
 from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
@@ -106,11 +106,11 @@ def _check_template_version(view: StoreView, spec: ServiceSpec) -> None:
 
     An earlier release may have stored such templates. Their service can still be changed and rolled back.
     """
-    if not list_older_managers(view, GO_TEMPLATES_VERSION):
+    if view.versions.supports(Feature.GO_TEMPLATES):
         return
     service = view.get_service_by_name(spec.name)
     revisions = () if service is None else view.revisions_of(service.id)
-    if all(view.files.get_template_version(revision.spec) < GO_TEMPLATES_VERSION for revision in revisions):
+    if all(view.files.get_template_version(revision.spec) < Feature.GO_TEMPLATES for revision in revisions):
         require_manager_version(view, view.files.compute_template_version(spec))
 
 

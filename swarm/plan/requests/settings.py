@@ -10,18 +10,18 @@ from attrs import evolve
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES, format_unlock_key
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock
 from swarm.model.rules.validate import find_settings_problems
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
-from swarm.model.versions import LOCKED_MANAGERS_VERSION
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.parameters import RandomBytesSource
 from swarm.plan.requests.published_ports import check_data_path_port
 from swarm.plan.requests.routes import check_ingress_ports
-from swarm.plan.requests.transactions import list_older_managers, make_out_of_date_error
+from swarm.plan.requests.transactions import make_out_of_date_error
 from swarm.plan.requests.views import UnlockKeyView
 
 
@@ -58,7 +58,7 @@ def apply_autolock(view: StoreView, cluster: Cluster, entropy: RandomBytesSource
     """
     if cluster.settings.autolock == bool(cluster.lock.key):
         return cluster
-    older = list_older_managers(view, LOCKED_MANAGERS_VERSION) if cluster.settings.autolock else ()
+    older = view.versions.list_older_managers(Feature.LOCKED_MANAGERS) if cluster.settings.autolock else ()
     if older:
         raise SwarmError(
             ErrorCode.PRECONDITION,

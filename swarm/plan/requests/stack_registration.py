@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from swarm.model.changes import Create, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service
 from swarm.model.stacks import Stack
 from swarm.model.store.view import StoreView
-from swarm.model.versions import RELEASES_VERSION
-from swarm.plan.requests.transactions import list_older_managers
 
 
 def register_new_stacks(view: StoreView, transaction: Transaction, author: str, now: Instant) -> Transaction:
@@ -22,7 +21,7 @@ def register_new_stacks(view: StoreView, transaction: Transaction, author: str, 
     labels = {_get_stack_label(written) for written in objects if isinstance(written, Service | Network | ClusterFile)}
     labels -= {"", *(written.name for written in objects if isinstance(written, Stack))}
     new = [name for name in sorted(labels) if view.stacks.get(name) is None and not has_labeled_objects(view, name)]
-    if not new or list_older_managers(view, RELEASES_VERSION):  # such a stack is adopted after the upgrade
+    if not new or not view.versions.supports(Feature.RELEASES):  # such a stack is adopted after the upgrade
         return transaction
     return (*transaction, *(Create(Stack(name, author, now)) for name in new))
 

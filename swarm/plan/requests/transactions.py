@@ -10,22 +10,9 @@ from swarm.model.changes import Change, Delete, RefusalCode, Transaction, Transa
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
-from swarm.model.specs import FIRST_PROTOCOL_VERSION
-from swarm.model.states import Role
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_transaction_version
-
-
-def list_older_managers(view: StoreView, version: int) -> list[str]:
-    """Return the hostnames of the managers that run a swarm version older than `version`."""
-    return [
-        description.hostname
-        for node in view.nodes()
-        if Role.MANAGER in (node.role, node.spec.desired_role)
-        and (description := node.description).version < version
-        and description.hostname  # a node that has just joined has not described itself yet
-    ]
 
 
 def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
@@ -35,10 +22,7 @@ def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
 
 def require_manager_version(view: StoreView, needed: int) -> None:
     """Raise PRECONDITION if any manager runs a protocol version below `needed`."""
-    if needed == FIRST_PROTOCOL_VERSION:
-        return
-    older = list_older_managers(view, needed)
-    if older:
+    if older := view.versions.list_older_managers(needed):
         subject_and_verb = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
         text = f"{subject_and_verb} an older version of swarm that does not support this change"
         hint = "upgrade every manager first; if one is permanently lost, run `swarm node rm --force NAME`"

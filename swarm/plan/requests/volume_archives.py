@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarm.model.changes import Transaction
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Service, Volume, VolumePrimary
 from swarm.model.rules.containers import find_volume_name_problem
@@ -11,7 +12,6 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, owns_name
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.model.volumes.archives import CONFIRMATION_DETAIL, ArchiveAction, ArchiveGrant, VolumeArchiveSpec
 from swarm.model.volumes.markers import Generation
 from swarm.model.volumes.mounts import is_local_volume
@@ -19,7 +19,6 @@ from swarm.plan.access.revisions import find_root_access
 from swarm.plan.formatting import format_list
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.refusals import refuse_requirements, require_name_ownership
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_unfinished_consumers, list_untracked_mounts
@@ -72,7 +71,7 @@ def authorize_archive(view: StoreView, user: User, name: str, action: ArchiveAct
 
 def choose_archive_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> tuple[NodeId, Generation | None]:
     """Return the node that serves the request, and the volume's generation. Raises `SwarmError` if it is refused."""
-    if older := list_older_managers(view, BACKUPS_VERSION):
+    if older := view.versions.list_older_managers(Feature.BACKUPS):
         text = f"cannot {_ACTION_VERBS[spec.action]} volume {name}: {format_list(older)} must be upgraded first"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "all managers need this version of swarm"})
     _require_local_volume(view, name)
@@ -222,7 +221,7 @@ def _choose_primary(view: StoreView, volume: Volume, node_name: str) -> VolumePr
         text = f"volume {name} is on {primary.hostname}, which {'has left the cluster' if node is None else 'is down'}"
         hint = f"start that node, or replace the data with `swarm volume import {name} --node NODE`"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
-    if node.description.version < BACKUPS_VERSION:
+    if node.description.version < Feature.BACKUPS:
         text = f"volume {name} is on {primary.hostname}, which runs an older version of swarm"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade that node"})
     return primary

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -19,7 +20,6 @@ from swarm.model.states import TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.model.versions import VOLUME_GENERATIONS_VERSION
 from swarm.model.volumes.local import DirectoryDeletion
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.plan.requests.lookup import find_node
@@ -31,7 +31,6 @@ from swarm.plan.volumes.directories import (
     DirectoryRelation,
     build_volume_transaction,
     classify_directory,
-    do_managers_support_version,
     find_data_node,
     find_directory,
     format_directory_id,
@@ -243,9 +242,7 @@ def _build_declared_primary(
     if _has_only_stale_data(view, volume, node):
         text = f"node {primary.hostname} has only a replica or superseded data of volume {volume.name}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": format_promotion_advice(volume.name)})
-    if node.description.version < VOLUME_GENERATIONS_VERSION or not do_managers_support_version(
-        view, VOLUME_GENERATIONS_VERSION
-    ):
+    if node.description.version < Feature.VOLUME_GENERATIONS or not view.versions.supports(Feature.VOLUME_GENERATIONS):
         return primary
     if mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE:
         return primary

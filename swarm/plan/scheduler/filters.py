@@ -15,6 +15,7 @@ from heapq import nsmallest
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_architecture
+from swarm.model.features import Feature
 from swarm.model.gpus import GPU_RESOURCE_KIND, format_gpu_kind, list_missing_gpus, list_node_vendors
 from swarm.model.objects import Node
 from swarm.model.placement import generic_resources
@@ -22,7 +23,6 @@ from swarm.model.placement.resources import HostPort
 from swarm.model.placement_reasons import FilterRejection
 from swarm.model.specs import GenericResource, NodeDescription, Platform
 from swarm.model.states import Availability, NodeState
-from swarm.model.versions import GPU_VENDORS_VERSION, REFUSED_PRIVILEGES_VERSION
 from swarm.plan.formatting import format_cores, format_size, pluralize
 from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.scheduler.capacity import NodeCapacity
@@ -159,7 +159,7 @@ def list_missing_devices(requirements: NodeRequirements, description: NodeDescri
     """Return the required devices that the node lacks. The result is empty for a node running an older version, because
     such a node does not report its devices.
     """
-    if description.version < REFUSED_PRIVILEGES_VERSION:
+    if description.version < Feature.REFUSED_PRIVILEGES:
         return []
     return [name for name in requirements.devices if name not in (*description.devices, *description.cdi_devices)]
 
@@ -169,7 +169,7 @@ def has_required_gpus(requirements: NodeRequirements, description: NodeDescripti
     gpu = requirements.gpu
     if gpu is None:
         return True
-    if not gpu.is_reserved and description.version < GPU_VENDORS_VERSION:
+    if not gpu.is_reserved and description.version < Feature.GPU_VENDORS:
         return True  # an older node does not report every GPU that its engine can attach
     has_vendor = not gpu.vendor or gpu.vendor in list_node_vendors(description)
     return has_vendor and not list_missing_gpus(description, gpu)

@@ -15,13 +15,13 @@ from functools import reduce
 
 from attrs import evolve
 
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ONE_OFF_TASKS_VERSION
 from swarm.plan.scheduler import report
 from swarm.plan.scheduler.by_volume import (
     VolumeClaims,
@@ -61,7 +61,7 @@ def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> bool:
     memory.polled.discard(task.id)
     if service is None or spec is None:
         return True
-    demand = PlacementDemand(memory.get_versioned_requirements(spec, view, ONE_OFF_TASKS_VERSION))
+    demand = PlacementDemand(memory.get_versioned_requirements(spec, view, Feature.ONE_OFF_TASKS))
     affinity = _compute_affinity(view, service, spec, task, scheduler_run.claims)
     placer = prepare_placer(scheduler_run, demand, affinity, GroupNodeCounts(service.id))
     if placer is None:

@@ -32,13 +32,11 @@ from swarm.model.states import (
 )
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import PREFETCH_VERSION
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.services.keys import SlotId, make_slot_key
 from swarm.plan.services.prefetch import get_prefetch_result
-from swarm.plan.volumes.directories import do_managers_support_version
 from swarm.plan.volumes.placement import is_stopped_by_aborted_move
 
 DEFAULT_HEARTBEAT_S = 5.0
@@ -124,7 +122,6 @@ class ServiceContext:
     _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
     _need: NodeRequirements | None = field(default=None, init=False)
-    _can_store_prefetches: bool | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.view, self.now = self.draft.view, self.draft.now
@@ -175,13 +172,6 @@ class ServiceContext:
         if status is None or not self.is_updating:
             return True  # the check happens once the update has been started
         return bool(status.waits_for) or status.checked_revision != self.service.revision
-
-    @property
-    def can_store_prefetches(self) -> bool:
-        """Whether all managers can store a request to pull an image in advance."""
-        if self._can_store_prefetches is None:
-            self._can_store_prefetches = do_managers_support_version(self.view, PREFETCH_VERSION)
-        return self._can_store_prefetches
 
     @property
     def prefetch_id(self) -> str:

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections import Counter
 
 from swarm.model.changes import Advance
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, ServiceSpec
 from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import PREFETCH_VERSION
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import find_capacity_failure, find_static_failure, has_required_platform
 from swarm.plan.scheduler.requirements import NodeRequirements, build_placement_demand, build_requirements
-from swarm.plan.volumes.directories import do_managers_support_version
 
 _NO_SPACE_ERROR = "no space left on device"
 """The text of ENOSPC, which the Docker Engine includes in the error of a pull."""
@@ -28,7 +27,7 @@ def can_prefetch(view: StoreView, task: Task, spec: ServiceSpec) -> bool:
         and is_node_able_to_prefetch(
             view, task, build_requirements(spec, view.networks, view.images, view.files, view.gpus)
         )
-        and do_managers_support_version(view, PREFETCH_VERSION)
+        and view.versions.supports(Feature.PREFETCH)
     )
 
 
@@ -42,7 +41,7 @@ def is_node_able_to_prefetch(view: StoreView, task: Task, requirements: NodeRequ
     return (
         node is not None
         and node.status.state is not NodeState.DOWN
-        and node.description.version >= PREFETCH_VERSION
+        and node.description.version >= Feature.PREFETCH
         and _has_runtime(view, task, node, requirements.runtime)
         and requirements.matcher.matches(node)
         and has_required_platform(requirements, node)

@@ -21,6 +21,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Create
+from swarm.model.features import Feature
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
@@ -43,7 +44,7 @@ def await_image(ctx: ServiceContext, leaving: Iterable[Task]) -> list[Change] | 
         old = ctx.spec_of(task).task.runtime
         if isinstance(old, ContainerSpec) and old.image == runtime.image:
             continue
-        if not is_node_able_to_prefetch(ctx.view, task, ctx.need) or not ctx.can_store_prefetches:
+        if not is_node_able_to_prefetch(ctx.view, task, ctx.need) or not ctx.view.versions.supports(Feature.PREFETCH):
             continue
         state = ctx.get_prefetch_state(task)
         if state is not PrefetchState.PULLED:

@@ -19,6 +19,7 @@ from swarm.model.audit import AuditRecord
 from swarm.model.changes import AppendAudit, Kind, Transaction, Update
 from swarm.model.errors import SwarmError
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Node, Service, Task
@@ -35,13 +36,11 @@ from swarm.model.stacks import (
     StepVerb,
 )
 from swarm.model.store.view import StoreView
-from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.audit.records import record_transaction
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.requests.authorization import add_quota_guards
 from swarm.plan.requests.stack_registration import has_labeled_objects
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.services.job_triggers import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
@@ -138,7 +137,7 @@ class ReleasesPlanner:
     ) -> Plan[ReleasesMemory]:
         """Advance the running releases of these stacks, and update their histories."""
         # A stack that exists already was stored when all managers supported it.
-        is_adoption_possible = all(map(view.stacks.get, keys)) or not list_older_managers(view, RELEASES_VERSION)
+        is_adoption_possible = all(map(view.stacks.get, keys)) or view.versions.supports(Feature.RELEASES)
         groups: list[Transaction] = []
         wake: dict[str, Instant] = {}
         again: list[str] = []
@@ -164,7 +163,14 @@ def _make_quarantine_id(name: str) -> str:
 
 
 def _get_node_presence(node: Node) -> object:
-    return node.status.state, node.spec.availability, node.spec.desired_role, node.role, node.description.version
+    return (
+        node.status.state,
+        node.spec.availability,
+        node.spec.desired_role,
+        node.role,
+        node.manager,
+        node.description.version,
+    )
 
 
 def _mark_service_changed(memory: ReleasesMemory, service_id: ServiceId) -> list[str]:

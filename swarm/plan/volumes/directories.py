@@ -8,12 +8,12 @@ from collections.abc import Iterable
 from enum import StrEnum
 
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Volume, VolumePrimary
-from swarm.model.states import Role, VolumeReportState
+from swarm.model.states import VolumeReportState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_GENERATIONS_VERSION
 from swarm.model.volumes.markers import DirectoryRole, Generation, VolumeDirectory
 from swarm.model.volumes.replicas import LostVolumeData
 
@@ -32,21 +32,13 @@ class DirectoryRelation(StrEnum):
     UNKNOWN = "unknown"
 
 
-def do_managers_support_version(view: StoreView, version: int) -> bool:
-    """Return whether all managers run at least this feature version. Managers that have just joined and have not
-    reported their version are ignored.
-    """
-    managers = [node for node in view.nodes() if Role.MANAGER in (node.role, node.spec.desired_role)]
-    return all(node.description.version >= version for node in managers if node.description.hostname)
-
-
 def writes_markers(node: Node | None) -> bool:
     """Return whether the node writes marker files in its volume directories, and asks the leader for permission before
     it starts a task on them.
     """
     if node is None:
         return False
-    return node.volume_report is not VolumeReportState.NONE and node.description.version >= VOLUME_GENERATIONS_VERSION
+    return node.volume_report is not VolumeReportState.NONE and node.description.version >= Feature.VOLUME_GENERATIONS
 
 
 def has_reported_directories(node: Node | None) -> bool:
@@ -68,7 +60,7 @@ def find_data_node(view: StoreView, data: VolumePrimary | LostVolumeData) -> Nod
     if node is not None or is_identified or view.count_nodes_with_hostname(data.hostname) != 1:
         return node
     namesake = next(node for node in view.nodes() if node.description.hostname == data.hostname)
-    return namesake if namesake.description.version < VOLUME_GENERATIONS_VERSION else None
+    return namesake if namesake.description.version < Feature.VOLUME_GENERATIONS else None
 
 
 def find_directory(volume: Volume, node_id: NodeId, location: str = "") -> VolumeDirectory | None:

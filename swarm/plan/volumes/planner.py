@@ -13,15 +13,15 @@ from attrs import frozen
 
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.volumes.directories import build_volume_transaction, do_managers_support_version
+from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.placement import (
     LocalVolume,
     drop_extra_primaries,
@@ -41,10 +41,9 @@ SERVICE_KEY_PREFIX = "service:"
 
 @frozen
 class VolumesMemory:
-    """The state of the `volumes` planner: the quarantined objects, and whether all managers support volume tracking."""
+    """The state of the `volumes` planner: the quarantined objects."""
 
     aside: frozenset[str] = frozenset()
-    is_known: bool = False
 
 
 class VolumesPlanner:
@@ -83,9 +82,7 @@ class VolumesPlanner:
         affected = [volume for volume in view.volumes.all() if _depends_on_nodes(view, volume, nodes)] if nodes else []
         again = tuple([VOLUME_KEY_PREFIX + volume.name for volume in affected])
         volumes = _find_volumes(view, keys, memory.aside)
-        if volumes and not memory.is_known:
-            memory = VolumesMemory(memory.aside, do_managers_support_version(view, VOLUME_AFFINITY_VERSION))
-        if volumes and not memory.is_known:
+        if volumes and not view.versions.supports(Feature.VOLUME_AFFINITY):
             return Plan(memory, wake=dict.fromkeys(keys, Instant(now + UPGRADE_CHECK_INTERVAL_S)))
         groups: list[Transaction] = []
         for name, mounts in volumes.items():

@@ -11,11 +11,11 @@ from datetime import UTC, datetime
 from attrs import frozen
 
 from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
+from swarm.model.features import Feature
 from swarm.model.objects import Node, Volume, VolumePrimary
 from swarm.model.states import NodeState, TaskState, VolumeReportState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import find_active_consumers
@@ -207,7 +207,7 @@ def is_swap_unsupported(view: StoreView, primary: VolumePrimary) -> bool:
     if primary.promotion is None or primary.promotion.source is not PromotionSource.STAGED:
         return False
     node = view.node(primary.node_id)
-    return node is not None and node.description.version < BACKUPS_VERSION
+    return node is not None and node.description.version < Feature.BACKUPS
 
 
 def is_awaiting_first_use(primary: VolumePrimary) -> bool:

@@ -16,23 +16,18 @@ from attrs import evolve, frozen
 
 from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumePromotion, start_generation
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.consumers import find_desired_consumers, find_unfinished_consumers, list_untracked_mounts
-from swarm.plan.volumes.directories import (
-    build_volume_transaction,
-    do_managers_support_version,
-    find_directory,
-    has_reported_directories,
-)
+from swarm.plan.volumes.directories import build_volume_transaction, find_directory, has_reported_directories
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
@@ -120,7 +115,7 @@ def check_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> None:
 
 def find_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId) -> str:
     """Return why the volumes cannot be replaced with data that is staged on this node, or an empty string if they can."""
-    if not do_managers_support_version(view, BACKUPS_VERSION):
+    if not view.versions.supports(Feature.BACKUPS):
         return "a manager runs an older version of swarm; upgrade all managers first"
     if reason := _explain_unusable_node(view, names, node_id) or describe_untracked_consumer(view, names, node_id):
         return reason
@@ -255,7 +250,7 @@ def _explain_unusable_node(view: StoreView, names: Collection[str], node_id: Nod
         return f"node {hostname} is down"
     if not supports_volume_transfer(node):
         return f"node {hostname} has no Docker Engine"
-    if node.description.version < BACKUPS_VERSION:
+    if node.description.version < Feature.BACKUPS:
         return f"node {hostname} runs an older version of swarm; upgrade it first"
     if not has_reported_directories(node):
         return f"node {hostname} has not reported its volumes yet"

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Volume
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import describe_filter_failure, list_failed_filters
 from swarm.plan.scheduler.requirements import build_placement_demand
@@ -21,7 +21,7 @@ from swarm.plan.volumes.consumers import find_desired_consumers
 
 def supports_volume_transfer(node: Node) -> bool:
     """Return whether the node is able to send and receive volumes."""
-    return node.description.version >= VOLUME_AFFINITY_VERSION and "docker" in node.description.executors
+    return node.description.version >= Feature.VOLUME_AFFINITY and "docker" in node.description.executors
 
 
 def can_transfer_volumes_now(node: Node | None) -> bool:

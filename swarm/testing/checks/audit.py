@@ -10,6 +10,7 @@ from collections.abc import Container, Iterator, Sequence
 
 from swarm.model.audit import AuditResult
 from swarm.model.changes import AppendAudit, Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import is_id
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision
 from swarm.model.store.view import StoreView
@@ -27,14 +28,15 @@ def check_audit_records(view: StoreView, groups: Sequence[Transaction], requeste
     for group in groups:
         records = [change.record for change in group if isinstance(change, AppendAudit)]
         changes = [change for change in group if not isinstance(change, AppendAudit)]
-        if records and view.audit.older_managers:
-            yield f"an audit record was committed while managers {sorted(view.audit.older_managers)} run an older version"
+        if records and not view.versions.supports(Feature.ACCESS_CONTROL):
+            older = view.versions.list_older_managers(Feature.ACCESS_CONTROL)
+            yield f"an audit record was committed while managers {older} run an older version"
         if len(records) > 1:
             yield f"a transaction must have at most one audit record, but has {len(records)}: {records}"
         if not changes and any(record.result is AuditResult.OK for record in records):
             yield f"the audit record of a successful change must be in the same transaction as the change: {records}"
         operator_change = next((change for change in changes if _is_operator_change(view, change, requested)), None)
-        if operator_change is not None and not records and not view.audit.older_managers:
+        if operator_change is not None and not records and view.versions.supports(Feature.ACCESS_CONTROL):
             yield f"an operator's change has no audit record: {operator_change!r:.300}"
 
 

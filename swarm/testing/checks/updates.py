@@ -14,6 +14,7 @@ from collections.abc import Collection
 from attrs import define
 
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import ServiceId, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import compile_constraints
@@ -21,7 +22,6 @@ from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, ServiceSpec, StartCondition, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState, UpdateState
 from swarm.model.store.store import Store
-from swarm.model.versions import PREFETCH_VERSION
 from swarm.moved import add_released_names
 
 NODE_RETURN_LAG_S = 1.0
@@ -113,7 +113,7 @@ def _must_prefetch(store: Store, old_task: Task, old_spec: ServiceSpec, spec: Se
         and not node.description.silent
         and not spec.task.placement.platforms
         and compile_constraints(spec.task.placement.constraints).matches(node)
-        and all(other.description.version >= PREFETCH_VERSION for other in store.nodes())
+        and all(other.description.version >= Feature.PREFETCH for other in store.nodes())
     )
 
 

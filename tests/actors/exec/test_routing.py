@@ -12,10 +12,11 @@ from swarm.actors.context import NodeContext
 from swarm.actors.exec.exec import ExecRelay, require_port_forward_support, resolve_exec_task
 from swarm.actors.exec.tunnel import dial_remote_engine
 from swarm.model.changes import Create
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, RevisionNumber, Slot, TaskId
 from swarm.model.objects import Node, NodeDescription, Task, TaskStatus
 from swarm.model.states import TaskState
-from swarm.model.versions import PORT_FORWARD_VERSION, compute_message_version
+from swarm.model.versions import compute_message_version
 from swarm.runtime import Actor, Scope, StreamTurn, SwarmError, handles, open_scope
 from swarm.runtime.ref import Sink
 from swarm.wire.messages.exec import ExecOutput, PortConnection, RunExecOnNode
@@ -82,10 +83,10 @@ async def test_dial_to_an_unreachable_node_leaves_no_state(autojump_clock: Any) 
 
 def test_port_is_not_forwarded_to_or_through_an_older_node() -> None:
     world = World()
-    for name, version in (("old", PORT_FORWARD_VERSION - 1), ("new", PORT_FORWARD_VERSION)):
+    for name, version in (("old", Feature.PORT_FORWARD - 1), ("new", Feature.PORT_FORWARD)):
         world.apply((Create(Node(NodeId(name), description=NodeDescription(hostname=name, version=version))),))
     require_port_forward_support(world.store, NodeId("new"))
     with pytest.raises(SwarmError, match="node old, whose version"):
         require_port_forward_support(world.store, NodeId("old"))
     request = RunExecOnNode(NodeId("new"), TaskId("t"), PortConnection(80), "session")
-    assert compute_message_version(request) == PORT_FORWARD_VERSION
+    assert compute_message_version(request) == Feature.PORT_FORWARD

@@ -9,9 +9,9 @@ from trio.testing import MockClock
 from swarm.actors.raft.membership import MembershipActor
 from swarm.actors.raft.messages import ChangeMembership, CheckDemotion, MembershipAction
 from swarm.actors.raft.start import MemberStartOptions
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.specs import FIRST_PROTOCOL_VERSION
-from swarm.model.versions import VERSION
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.runtime.scope import Scope

@@ -21,16 +21,12 @@ from swarm.model.addresses.networks_ipv6 import (
 )
 from swarm.model.addresses.subnets import compute_node_network
 from swarm.model.changes import Create, RefusalCode
+from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, NodeNumber
 from swarm.model.objects import Network
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.model.store.store import Store
-from swarm.model.versions import (
-    FIRST_PROTOCOL_VERSION,
-    IPV6_NETWORKS_VERSION,
-    compute_message_version,
-    compute_network_version,
-    compute_transaction_version,
-)
+from swarm.model.versions import compute_message_version, compute_network_version, compute_transaction_version
 from swarm.wire.messages.networks import CreateNetwork
 
 SUBNETS = st.builds(
@@ -100,6 +96,6 @@ def test_the_store_refuses_a_subnet_that_is_taken() -> None:
 
 def test_ipv6_networks_require_a_newer_protocol_version() -> None:
     network = Network("a", 1, "10.64.5.0/24", subnet_ipv6="fd00::/64")
-    assert compute_network_version(network) == compute_transaction_version((Create(network),)) == IPV6_NETWORKS_VERSION
-    assert compute_message_version(CreateNetwork("a", has_ipv6=True)) == IPV6_NETWORKS_VERSION
+    assert compute_network_version(network) == compute_transaction_version((Create(network),)) == Feature.IPV6_NETWORKS
+    assert compute_message_version(CreateNetwork("a", has_ipv6=True)) == Feature.IPV6_NETWORKS
     assert compute_message_version(CreateNetwork("a")) == FIRST_PROTOCOL_VERSION

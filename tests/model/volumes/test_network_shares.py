@@ -10,11 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.common import parse
+from swarm.model.features import Feature
 from swarm.model.ids import FileNumber
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.versions import VOLUME_AFFINITY_VERSION, compute_task_version
+from swarm.model.versions import compute_task_version
 from swarm.model.volumes.mounts import find_local_volumes
 from swarm.model.volumes.network_shares import (
     add_share_credentials,
@@ -53,7 +54,7 @@ def test_cifs_mount_takes_its_credentials_from_a_secret() -> None:
     assert find_share_secret(mount, [LOGIN]) == LOGIN
     engine = add_share_credentials(mount.driver_options, "username=me\npassword=a,b =\n\n# no\n")
     assert engine == {**strip_credentials_option(wanted), "o": "addr=nas,vers=3.0,username=me,password=a,,b ="}
-    assert compute_task_version(TaskSpec(ContainerSpec("a", mounts=(mount,)))) == VOLUME_AFFINITY_VERSION
+    assert compute_task_version(TaskSpec(ContainerSpec("a", mounts=(mount,)))) == Feature.VOLUME_AFFINITY
 
 
 @pytest.mark.parametrize(

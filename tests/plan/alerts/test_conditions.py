@@ -10,6 +10,7 @@ from attrs import evolve
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ManagerStatus, Node, Service, Task, TaskStatus
@@ -18,7 +19,6 @@ from swarm.model.specs import CronSchedule, DiskSpace, Global, ReplicatedJob, Re
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, Stack
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
-from swarm.model.versions import ALERTS_VERSION
 from swarm.plan.alerts import conditions, planner
 from swarm.plan.alerts.conditions import Healthy, Problem, evaluate_copies, evaluate_failed_run, evaluate_missed_run
 from swarm.plan.alerts.disks import describe_low_disk, select_low_disks
@@ -400,11 +400,11 @@ def test_low_disk_fires_and_resolves() -> None:
 def test_no_alert_is_stored_until_the_last_older_manager_is_upgraded() -> None:
     world = make_world()
     world.commit(Update(evolve(get_node(world, "b"), manager=ManagerStatus(RaftId(1), "b:4242"))))
-    describe_node(world, "b", version=ALERTS_VERSION - 1)
+    describe_node(world, "b", version=Feature.ALERTS - 1)
     world.set_node("a", state=NodeState.DOWN)
     world.pass_time(HOUR)
     assert list_alerts(world) == []
-    describe_node(world, "b", version=ALERTS_VERSION)
+    describe_node(world, "b", version=Feature.ALERTS)
     world.pass_time(planner.RECHECK_INTERVAL_S)
     assert list_alerts(world) == ["node-down a"]
 

@@ -11,8 +11,8 @@ from swarm.docker_api.event_json import convert_events
 from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.states import NodeState
-from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.cluster_events import build_events
 from tests.plan.ingress.route_failures import DAY, HOST, ROUTE, RouteWorld
 
@@ -79,13 +79,13 @@ def test_node_alert_follows_the_proxy_the_constraint_and_the_routes() -> None:
     assert list_firing(world) == []
     world.change_routes()
     world.configure()
-    world.describe_nodes("w2", proxy_error="", version=ROUTES_VERSION - 1)
+    world.describe_nodes("w2", proxy_error="", version=Feature.ROUTES - 1)
     world.pass_time(70)
     assert list_firing(world) == []
     world.add_service("blog", evolve(ROUTE, hidden_port=61_001))
     world.pass_time(70)
     assert list_firing(world) == ["ingress-down w2"]
-    world.describe_nodes("w2", version=ROUTES_VERSION)
+    world.describe_nodes("w2", version=Feature.ROUTES)
     world.pass_time(70)
     assert list_firing(world) == []
 

@@ -13,10 +13,10 @@ from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.policy import KEEP_ALL, Retention
 from swarm.model.backups.recovery import VolumeRecovery
 from swarm.model.changes import Delete, Kind, RefusalCode, Update
+from swarm.model.features import Feature
 from swarm.model.objects import ManagerStatus
 from swarm.model.specs import Mount
 from swarm.model.states import NodeState
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.backups import repository_step
 from swarm.plan.backups.operations import LOCK_EXPIRY_S, fail_operation, list_unfinished_operations
 from swarm.plan.backups.planner import BackupsPlanner
@@ -244,7 +244,7 @@ def test_primary_takes_over_if_the_holder_is_lost_during_the_round():
 def test_holder_of_an_earlier_release_is_not_used():
     world = make_planner_world()
     world.replicate()
-    change_description(world, world.volume().copies.kept[0].node_id, version=BACKUPS_VERSION - 1)
+    change_description(world, world.volume().copies.kept[0].node_id, version=Feature.BACKUPS - 1)
     assert back_up(world).node_id == "w1"
 
 
@@ -299,7 +299,7 @@ def change_volume(world, **fields):
     [
         (lambda world: world.set_node("w1", state=NodeState.DOWN), "node w1 is down"),
         (lambda world: world.remove_node("w1"), "has left the cluster"),
-        (lambda world: change_description(world, "w1", version=BACKUPS_VERSION - 1), "earlier release"),
+        (lambda world: change_description(world, "w1", version=Feature.BACKUPS - 1), "earlier release"),
         (lambda world: change_description(world, "w1", executors=("process",)), "w1 has no Docker Engine"),
         (lambda world: (world.disks["w1"].clear(), world.run()), "volume data is missing on w1"),
         (lambda world: (world.scale(2, "db"), world.pass_time(10)), "separate data on 2 nodes"),

@@ -13,11 +13,12 @@ from swarm.actors.volumes.node_requests import build_requests_by_node
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import Global, Mount, Placement
 from swarm.model.states import Availability, NodeState, Role, VolumeReportState
 from swarm.model.users import User, UserRole
-from swarm.model.versions import BACKUPS_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.model.volumes.markers import VolumeMarker
 from swarm.plan.backups.restore_planner import RestoresPlanner
 from swarm.plan.backups.restores import (
@@ -138,7 +139,7 @@ def test_service_runs_until_the_confirmation_and_then_restarts_on_a_new_generati
 def test_swap_needs_the_backups_version_and_is_an_event():
     world = RestoreWorld()
     old, swap = world.volume(), build_swap_transaction(world.store, ["data"], "w1", "x", world.now, world.ids)
-    assert compute_transaction_version(swap) == BACKUPS_VERSION
+    assert compute_transaction_version(swap) == Feature.BACKUPS
     world.commit(*swap)
     (event,) = find_volume_events(world.store, old, world.volume(), world.now)
     assert event.text == "restored or imported data on w1 becomes the primary directory"
@@ -327,7 +328,7 @@ def test_restore_on_a_named_node_relocates_the_service():
 
 def test_unsuitable_node_is_refused():
     world = RestoreWorld()
-    world.add_node("old", version=BACKUPS_VERSION - 1)
+    world.add_node("old", version=Feature.BACKUPS - 1)
     world.add_node("new")
     world.add_node("bare")
     world.change_node("bare", description=evolve(world.store.node("bare").description, executors=("process",)))
@@ -338,7 +339,7 @@ def test_unsuitable_node_is_refused():
     for node, error in errors.items():
         with pytest.raises(SwarmError, match=error):
             world.request(node=node)
-    world.add_node("m1", version=BACKUPS_VERSION - 1, role=Role.MANAGER)
+    world.add_node("m1", version=Feature.BACKUPS - 1, role=Role.MANAGER)
     with pytest.raises(SwarmError, match="upgrade all managers"):
         world.request()
 
@@ -417,7 +418,7 @@ def test_swap_outlasts_an_outage_of_its_node():
 def test_swap_waits_for_a_downgraded_node_and_says_so():
     world, id = start_held_swap()
     description = world.store.node("w1").description
-    world.change_node("w1", description=evolve(description, version=BACKUPS_VERSION - 1))
+    world.change_node("w1", description=evolve(description, version=Feature.BACKUPS - 1))
     world.held.clear()
     world.pass_time(60)
     assert "w1" not in build_requests_by_node(world.store), "the node could decode none of its volume requests"

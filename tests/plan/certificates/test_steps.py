@@ -16,12 +16,13 @@ from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.codec.changes import decode_objects, encode_objects
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, Instant, ServiceId, Version
 from swarm.model.objects import Cluster, JoinTokens, Service
 from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
 from swarm.model.specs.routes import LETS_ENCRYPT_URL
 from swarm.model.store.store import Store
-from swarm.model.versions import ROUTES_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.certificates import orders, rate_limits, requests, steps
 from swarm.plan.certificates.problems import AcmeError, Problem, explain_acme_error
 from swarm.plan.certificates.rate_limits import DAY_S, HOUR_S, TokenQueues
@@ -102,7 +103,7 @@ def test_host_goes_from_check_to_order_to_monitoring_to_renewal() -> None:
 def test_all_objects_survive_a_snapshot_and_need_the_new_version() -> None:
     world, restored = World(), Store()
     changes = orders.start_order(world.store, HOST, "secret key", None, world.queues, START)
-    assert {compute_transaction_version((change,)) for change in changes} == {ROUTES_VERSION}
+    assert {compute_transaction_version((change,)) for change in changes} == {Feature.ROUTES}
     world.apply(changes)
     restored.restore(decode_objects(encode_objects(world.store.dump())), world.store.version)
     assert restored.dump() == world.store.dump() and "secret key" not in repr(restored.dump())

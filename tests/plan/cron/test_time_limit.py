@@ -7,6 +7,7 @@ from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.cron.runs import RunState
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
 from swarm.model.rules.validate import find_spec_problems
@@ -21,7 +22,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import TaskState
 from swarm.model.text.durations import format_exact_duration, parse_duration_s
-from swarm.model.versions import JOB_TIME_LIMIT_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.cron.planner import start_manual_run
 from tests.plan.cron.test_runs import HOUR, HOURLY, make_job_spec, states, world_with_job
 from tests.plan.world import FAST, World, list_remaining_changes, service_progress, spec
@@ -109,7 +110,7 @@ def test_limit_requires_a_job_and_upgraded_managers() -> None:
     limited = evolve(spec(), time_limit_s=60.0)
     assert "only jobs can have a time limit" in str(find_spec_problems(limited))
     revision = Revision(ServiceId("s"), RevisionNumber(1), limited)
-    assert compute_transaction_version((Create(revision),)) == JOB_TIME_LIMIT_VERSION
+    assert compute_transaction_version((Create(revision),)) == Feature.JOB_TIME_LIMIT
 
 
 @pytest.mark.parametrize("text", ["0s", "2.5s", "1m", "1h30m", "8760h", "1h1s"])

@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Create
 from swarm.model.failures import TaskFailure
+from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, TaskId
 from swarm.model.states import TaskState
-from swarm.model.versions import TASK_FAILURES_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.cluster_events import ClusterEvent, build_events
 from swarm.plan.failures import retention
 from swarm.plan.failures.events import (
@@ -86,7 +87,7 @@ def test_old_records_expire_and_need_upgraded_managers() -> None:
     record(world, make_failure(1), make_failure(100, "other"))
     world.commit(*retention.build_expiry_transaction(world.store, Instant(retention.RETENTION_S + 50)))
     assert [failure.at for failure in world.store.failures.all()] == [100]
-    assert compute_transaction_version((Create(make_failure(1)),)) == TASK_FAILURES_VERSION
+    assert compute_transaction_version((Create(make_failure(1)),)) == Feature.TASK_FAILURES
 
 
 @given(st.lists(st.tuples(st.binary(max_size=4), st.sampled_from([1, 300, 2000])), max_size=50))

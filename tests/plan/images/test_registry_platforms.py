@@ -7,6 +7,7 @@ from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.image import parse_registry_image
 from swarm.model.objects import Node
 from swarm.model.one_off import build_one_off_spec
@@ -15,18 +16,19 @@ from swarm.model.specs import ImagePlatforms, Placement, Platform, ServiceSpec
 from swarm.model.stacks import ReleaseResult, StackDeclaration
 from swarm.model.states import Role
 from swarm.model.store.store import Store
-from swarm.model.versions import IMAGE_PLATFORMS_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.scheduler.requirements import build_requirements, compute_requirements_key
 from swarm.plan.stacks.specs import merge_with_stored_spec
 from tests.plan.images.test_uploads import AMD, ARM, make_digest, make_node, make_service, make_spec, make_store
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.stacks.test_rollback import describe_node
 from tests.plan.stacks.world import StackWorld, declare, service
 
-SERVER = make_node("server", version=IMAGE_PLATFORMS_VERSION)
-PI = make_node("pi", machine="aarch64", version=IMAGE_PLATFORMS_VERSION)
+SERVER = make_node("server", version=Feature.IMAGE_PLATFORMS)
+PI = make_node("pi", machine="aarch64", version=Feature.IMAGE_PLATFORMS)
 
 
 def make_resolved_spec(number: int, *platforms: Platform) -> ServiceSpec:
@@ -101,10 +103,12 @@ def test_image_that_no_node_can_run_is_refused() -> None:
 
 
 def test_platforms_are_not_stored_while_a_manager_is_older() -> None:
-    older, spec = make_node("older", version=IMAGE_PLATFORMS_VERSION - 1), make_resolved_spec(1, AMD)
+    older, spec = make_node("older", version=Feature.IMAGE_PLATFORMS - 1), make_resolved_spec(1, AMD)
     assert normalize(make_store(SERVER, evolve(older, role=Role.WORKER)), spec) == spec
-    assert normalize(make_store(SERVER, evolve(older, role=Role.MANAGER)), spec) == make_resolved_spec(1)
-    assert compute_transaction_version((Create(make_service(spec)[1]),)) == IMAGE_PLATFORMS_VERSION
+    assert normalize(
+        make_store(SERVER, evolve(older, role=Role.MANAGER, manager=RAFT_MEMBER)), spec
+    ) == make_resolved_spec(1)
+    assert compute_transaction_version((Create(make_service(spec)[1]),)) == Feature.IMAGE_PLATFORMS
 
 
 def test_update_is_refused_if_the_constraints_exclude_every_suitable_node() -> None:
@@ -128,9 +132,9 @@ def test_stack_follows_its_images_platform_through_an_upgrade_and_a_rollback() -
 
     world = StackWorld(Scheduler())
     world.add_node("pi", executors=("docker",), platform=ARM)
-    describe_node(world, Role.MANAGER, version=IMAGE_PLATFORMS_VERSION - 1, platform=AMD)
+    describe_node(world, Role.MANAGER, version=Feature.IMAGE_PLATFORMS - 1, platform=AMD)
     assert world.ship(declare_web(1, AMD)).result is ReleaseResult.SUCCEEDED
-    describe_node(world, Role.MANAGER, version=IMAGE_PLATFORMS_VERSION)
+    describe_node(world, Role.MANAGER, version=Feature.IMAGE_PLATFORMS)
     assert not world.deploy(declare_web(1, AMD)).steps
     world.ship(declare_web(2, ARM))
     assert list_used_nodes() == {"pi"}

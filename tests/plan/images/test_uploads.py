@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Create
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service, StoreObject, Task, TaskStatus
 from swarm.model.specs import (
@@ -29,13 +30,13 @@ from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.image_table import ImagePlatformTable
 from swarm.model.store.store import Store
 from swarm.model.users import User, UserRole
-from swarm.model.versions import IMAGE_UPLOADS_VERSION
 from swarm.plan.images import uploads
 from swarm.plan.images.access import find_image_refusal, may_assign_image_name
 from swarm.plan.images.platforms import can_run_image, check_image_platform
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import Filter, describe_filter_failure, find_static_failure
 from swarm.plan.scheduler.requirements import build_placement_demand, compute_requirements_key
+from tests.plan.members import RAFT_MEMBER
 
 AMD, ARM = Platform("amd64", "linux"), Platform("arm64", "linux")
 DAN = User("dan", UserRole.DEPLOYER, ("shop",))
@@ -54,7 +55,7 @@ def make_image(
     return HostedImage(make_digest(number), names[0], size, platform, shared)
 
 
-def make_node(name: str, *images: HostedImage, machine: str = "x86_64", version: int = IMAGE_UPLOADS_VERSION) -> Node:
+def make_node(name: str, *images: HostedImage, machine: str = "x86_64", version: int = Feature.IMAGE_UPLOADS) -> Node:
     description = NodeDescription(
         name, Platform(machine, "linux"), executors=("docker",), images=images, version=version
     )
@@ -211,7 +212,7 @@ def test_upload_without_a_suitable_node_is_refused() -> None:
 def test_older_manager_blocks_uploads_but_older_worker_does_not() -> None:
     old = make_node("b", version=8)
     uploads.require_upload_support(make_store(old))
-    store = make_store(evolve(old, role=Role.MANAGER))
+    store = make_store(evolve(old, role=Role.MANAGER, manager=RAFT_MEMBER))
     expect_error(lambda: uploads.require_upload_support(store), ErrorCode.NOT_FOUND, "manager b has an older version")
 
 

@@ -9,12 +9,12 @@ from attrs import evolve, frozen
 
 from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.changes import Create, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, Service
 from swarm.model.specs import IngressSettings, Route, RouteProtocol
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.route_findings import check_routes
@@ -242,7 +242,7 @@ FAILURES = (
     ),
     RouteFailure(
         "old-node",
-        lambda world: world.describe_nodes("w2", version=ROUTES_VERSION - 1),
+        lambda world: world.describe_nodes("w2", version=Feature.ROUTES - 1),
         "w2 serves no routes: it runs an older version of swarm",
     ),
     RouteFailure(

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Create, Transaction
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ManagerStatus, Node
@@ -17,7 +18,7 @@ from swarm.model.stacks import StackDeclaration
 from swarm.model.states import PortProtocol, PublishMode, Role, UpdateState
 from swarm.model.store.store import Store
 from swarm.model.users import User, UserRole
-from swarm.model.versions import ROUTES_VERSION, compute_message_version, compute_spec_version
+from swarm.model.versions import compute_message_version, compute_spec_version
 from swarm.plan.ingress.sites import build_site
 from swarm.plan.requests import routes as route_requests
 from swarm.plan.requests.authorization import authorize_changes
@@ -304,7 +305,7 @@ def test_ingress_ports_cannot_move_to_a_port_in_use(world: RouteWorld) -> None:
     world.commit(*decide_settings(world))
 
 
-def add_manager(world: RouteWorld, port: int, version: int = ROUTES_VERSION) -> None:
+def add_manager(world: RouteWorld, port: int, version: int = Feature.ROUTES) -> None:
     status, description = ManagerStatus(RaftId(1), f"10.0.0.1:{port}"), NodeDescription(hostname="m", version=version)
     world.commit(Create(Node(NodeId("m"), role=Role.MANAGER, description=description, manager=status)))
 
@@ -368,7 +369,7 @@ def test_update_pauses_if_its_rollback_needs_a_port_of_the_proxies() -> None:
 # --- mixed versions ------------------------------------------------------------------------------------------------
 def test_older_manager_blocks_routes_and_settings() -> None:
     world = RouteWorld()
-    add_manager(world, 2377, ROUTES_VERSION - 1)
+    add_manager(world, 2377, Feature.ROUTES - 1)
     world.put("web")
     assert "older version" in world.refuse("web", "a.test,redirect=b.test")
     assert "older version" in expect_refusal(check_manager_versions, world.store, decide_settings(world, http_port=81))
@@ -378,6 +379,6 @@ def test_older_manager_blocks_routes_and_settings() -> None:
 
 def test_older_leader_and_workers_are_not_given_routes() -> None:
     routed, redirecting = make_spec("web", "a.test:80"), make_spec("web", "a.test,redirect=b.test")
-    assert compute_spec_version(routed) == ROUTES_VERSION > compute_spec_version(redirecting)
+    assert compute_spec_version(routed) == Feature.ROUTES > compute_spec_version(redirecting)
     requests = [DeployStack(StackDeclaration("shop", services=(spec,))) for spec in (redirecting, make_spec("web"))]
-    assert [compute_message_version(request) == ROUTES_VERSION for request in requests] == [True, False]
+    assert [compute_message_version(request) == Feature.ROUTES for request in requests] == [True, False]

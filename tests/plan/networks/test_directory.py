@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId, NodeNumber, RaftId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import (
     ManagerStatus,
@@ -31,7 +32,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.plan.networks import versioned_table
 from swarm.plan.networks.directory import NetworkDirectory, SentVersions, build_network_peer, get_node_address
 from swarm.plan.networks.names import NameTable, NetworkChange

@@ -7,12 +7,12 @@ from attrs import evolve
 
 from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId
 from swarm.model.objects import Revision, Service
 from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import ContainerSpec, NodeDescription, ProcessSpec, Route, ServiceSpec, TaskSpec
 from swarm.model.states import NetworkMode, PortProtocol
-from swarm.model.versions import ROUTES_VERSION
 from swarm.plan.published_ports.elements import NftMap, build_port_elements
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortMapping, PortPublisher
 from swarm.plan.published_ports.relay_targets import compute_relay_targets
@@ -48,7 +48,7 @@ def test_hidden_ports_are_sent_in_a_field_that_older_nodes_ignore(has_new_leader
 
 def test_only_current_nodes_without_the_mesh_count_as_relays() -> None:
     cluster = make_routed_cluster()
-    for id, version in ((NODES[0], ROUTES_VERSION - 1), (NODES[2], ROUTES_VERSION)):
+    for id, version in ((NODES[0], Feature.ROUTES - 1), (NODES[2], Feature.ROUTES)):
         node = cluster.store.node(id)
         assert node is not None
         cluster.apply(Update(evolve(node, description=NodeDescription(version=version))))

@@ -26,6 +26,7 @@ from swarm.model.specs import (
     Mount,
     NetworkAttachment,
     NodeDescription,
+    NodeSpec,
     Port,
     ProcessSpec,
     Replicated,
@@ -49,6 +50,7 @@ from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile, InspectFile
 from swarm.wire.messages.volumes import SetVolumeReplication
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 
@@ -401,10 +403,18 @@ def test_scaling_does_not_confine_an_admins_service(cluster):
 
 
 def test_older_manager_gets_no_confinement_but_the_checks_apply(cluster):
-    cluster.node("old", role=Role.MANAGER, description=NodeDescription(hostname="old", version=6))
+    cluster.node("old", role=Role.MANAGER, manager=RAFT_MEMBER, description=NodeDescription(hostname="old", version=6))
     cluster.deploy(DEPLOYER, build())
     assert cluster.get_spec().confinement is None
     refuse(cluster.deploy, DEPLOYER, build(mounts=(BIND,)))
+
+
+@pytest.mark.parametrize("role", Role)
+def test_older_node_outside_raft_does_not_switch_confinement_off(cluster, role):
+    old = NodeDescription(hostname="old", version=6)
+    cluster.node("old", role=role, spec=NodeSpec(desired_role=Role.MANAGER), description=old)
+    cluster.deploy(DEPLOYER, build())
+    assert cluster.get_spec().confinement is not None
 
 
 def store_unchecked(cluster, author, spec):

@@ -11,9 +11,9 @@ from swarm.model.backups.policy import DEFAULT_RETENTION, DEFAULT_SCHEDULE, KEEP
 from swarm.model.backups.targets import TargetConnection, build_volume_repository_path
 from swarm.model.changes import Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, CsiVolumeSpec, Mount, NodeDescription
 from swarm.model.states import Role
-from swarm.model.versions import BACKUPS_VERSION
 from swarm.plan.backups.operations import fail_operation, queue_operation
 from swarm.plan.log_descriptions import describe_log_entry
 from swarm.plan.requests import backup_policies, backup_targets, backup_views
@@ -33,6 +33,7 @@ from swarm.wire.messages.backups import (
     UpdateBackupTarget,
 )
 from tests.plan.backups.world import TARGET, BackupWorld
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.deployers import ADMIN, ANNA, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 
@@ -114,7 +115,12 @@ def test_number_of_targets_is_limited(world):
 
 
 def test_older_manager_blocks_targets_and_policies(cluster):
-    cluster.node("m2", role=Role.MANAGER, description=NodeDescription(hostname="m2", version=BACKUPS_VERSION - 1))
+    cluster.node(
+        "m2",
+        role=Role.MANAGER,
+        manager=RAFT_MEMBER,
+        description=NodeDescription(hostname="m2", version=Feature.BACKUPS - 1),
+    )
     for transaction in (
         backup_targets.add_target(cluster.store, evolve(ADD, name="other", is_read_only=True), NOW)[1],
         backup_policies.set_backup_policy(cluster.store, SetBackupPolicy("data", TARGET, may_create=True), NOW),
@@ -385,7 +391,7 @@ def test_deployer_follows_only_operations_on_their_own_volumes(cluster, volumes,
 def test_older_worker_is_not_promoted_while_a_target_exists():
     world = BackupWorld()
     node = world.store.node("w1")
-    world.commit(Update(evolve(node, description=evolve(node.description, version=BACKUPS_VERSION - 1))))
+    world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.BACKUPS - 1))))
 
     def change(name, **fields):
         node = world.store.node(name)

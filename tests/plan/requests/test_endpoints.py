@@ -8,12 +8,13 @@ from attrs import evolve
 from swarm.model.addresses.subnets import compute_virtual_ips_max
 from swarm.model.changes import Create, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.specs import ContainerSpec, NetworkAttachment, NodeDescription, ServiceSpec, TaskSpec
 from swarm.model.states import EndpointMode, Role
-from swarm.model.versions import ENDPOINT_MODE_VERSION
 from swarm.plan.requests.endpoints import resolve_endpoint_mode
 from swarm.plan.requests.networks import build_network
 from swarm.wire.messages.networks import CreateNetwork
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.world import NOW, World
 
 WEB = ServiceSpec(
@@ -37,9 +38,9 @@ def test_auto_becomes_vip_and_explicit_mode_is_kept(world: World) -> None:
 
 
 def test_auto_becomes_dnsrr_with_an_older_manager(world: World) -> None:
-    node = world.store.node(world.node("m1", role=Role.MANAGER))
+    node = world.store.node(world.node("m1", role=Role.MANAGER, manager=RAFT_MEMBER))
     assert node is not None
-    world.apply((Update(evolve(node, description=NodeDescription("m1", version=ENDPOINT_MODE_VERSION - 1))),))
+    world.apply((Update(evolve(node, description=NodeDescription("m1", version=Feature.ENDPOINT_MODE - 1))),))
     assert resolve_endpoint_mode(world.store, WEB) == (WITH_DNSRR, ())
 
 

@@ -6,14 +6,15 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Update
-from swarm.model.specs import NodeDescription
+from swarm.model.features import Feature
+from swarm.model.specs import FIRST_PROTOCOL_VERSION, NodeDescription
 from swarm.model.states import Role
-from swarm.model.versions import FIRST_PROTOCOL_VERSION, LOCKED_MANAGERS_VERSION
 from swarm.plan.requests import lookup, settings
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.settings import update_settings
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.world import World
 
 ENTROPY = SeededEntropy("locks")
@@ -30,13 +31,13 @@ def test_autolock_requires_all_managers_to_support_it() -> None:
     """An older manager would keep the cluster state unencrypted on its disk and drop the other managers' key."""
     world = World()
     world.node("worker", description=NodeDescription("w1", version=FIRST_PROTOCOL_VERSION))
-    old = NodeDescription("m1", version=LOCKED_MANAGERS_VERSION - 1)
-    id = world.node("old", role=Role.MANAGER, description=old)
+    old = NodeDescription("m1", version=Feature.LOCKED_MANAGERS - 1)
+    id = world.node("old", role=Role.MANAGER, manager=RAFT_MEMBER, description=old)
     with pytest.raises(SwarmError, match=r"cannot be locked yet.* on m1$") as refused:
         lock(world, on=True)
     assert refused.value.code is ErrorCode.PRECONDITION and "upgrade" in refused.value.details["hint"]
     lock(world, on=False)
-    world.apply((Update(evolve(find_node(world.store, id), description=evolve(old, version=LOCKED_MANAGERS_VERSION))),))
+    world.apply((Update(evolve(find_node(world.store, id), description=evolve(old, version=Feature.LOCKED_MANAGERS))),))
     lock(world, on=True)
     assert settings.build_unlock_key_view(lookup.require_cluster(world.store)).key
 

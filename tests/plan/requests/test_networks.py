@@ -11,6 +11,7 @@ from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Advance, Create, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeNumber, RaftId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import ManagerStatus, Network, NodeStatus, Task, TaskAddress, TaskStatus, UpdateStatus
 from swarm.model.one_off import OneOff
@@ -27,7 +28,7 @@ from swarm.model.specs import (
     TunnelKey,
 )
 from swarm.model.states import NodeState, TaskState, UpdateState
-from swarm.model.versions import SMALL_NETWORKS_VERSION, compute_network_version
+from swarm.model.versions import compute_network_version
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import nodes as node_requests
 from swarm.plan.requests import services as service_requests
@@ -197,15 +198,15 @@ def test_new_network_gets_the_lowest_free_number_and_a_free_subnet(world: Networ
 
 def test_later_networks_are_small_unless_an_older_node_lacks_support(world: NetworksWorld) -> None:
     world.node(
-        "old", description=NodeDescription(hostname="old", version=SMALL_NETWORKS_VERSION - 1), number=NodeNumber(9)
+        "old", description=NodeDescription(hostname="old", version=Feature.SMALL_NETWORKS - 1), number=NodeNumber(9)
     )
     made = [world.create(f"n{number}")[0] for number in range(18)]
     assert (made[-1].subnet, made[-1].part_prefix) == ("10.81.0.0/16", 0)
     node = next(iter(world.store.nodes()))
-    world.apply((Update(evolve(node, description=NodeDescription(hostname="old", version=SMALL_NETWORKS_VERSION))),))
+    world.apply((Update(evolve(node, description=NodeDescription(hostname="old", version=Feature.SMALL_NETWORKS))),))
     (later, warnings), (last, _) = world.create("later"), world.create("last")
     assert [(it.subnet, it.part_prefix) for it in (later, last)] == [("10.82.0.0/22", 27), ("10.82.4.0/22", 27)]
-    assert not warnings and compute_network_version(later) == SMALL_NETWORKS_VERSION, (
+    assert not warnings and compute_network_version(later) == Feature.SMALL_NETWORKS, (
         "a node that has an older version stays off it"
     )
 

@@ -11,6 +11,7 @@ from swarm.actors.control.user_permissions import authorize_message
 from swarm.actors.control.user_replies import filter_reply
 from swarm.executors.exec import ExecSpec
 from swarm.model.changes import Create
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node
@@ -18,7 +19,6 @@ from swarm.model.specs import FileReference, Mount, NetworkAttachment, NodeDescr
 from swarm.model.stacks import Stack
 from swarm.model.states import FileKind, Role
 from swarm.model.users import User, UserRole, is_granted, owns_name, owns_stack
-from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.images.access import find_local_image_refusal
 from swarm.plan.networks.directory import _build_service_entries
 from swarm.plan.ownership import list_owned_stacks, resolve_user
@@ -34,6 +34,7 @@ from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
 from swarm.wire.messages.secrets import CreateFile, InspectFile, RemoveFiles, UpdateFile
 from swarm.wire.messages.volumes import RemoveVolumes
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.deployers import ADMIN, ANNA, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 
@@ -208,7 +209,7 @@ def test_stacks_never_widen_a_grant_and_only_foreign_ones_narrow_it(creators, gr
 
 def test_no_stack_is_registered_while_a_manager_is_older():
     cluster = ShopCluster()
-    old = NodeDescription("old", version=RELEASES_VERSION - 1)
-    cluster.apply((Create(Node(NodeId("old"), role=Role.MANAGER, description=old)),))
+    old = NodeDescription("old", version=Feature.RELEASES - 1)
+    cluster.apply((Create(Node(NodeId("old"), role=Role.MANAGER, manager=RAFT_MEMBER, description=old)),))
     cluster.deploy(ADMIN, build_member("shop_prod_web", "shop_prod"))
     assert not cluster.store.stacks.all()

@@ -10,11 +10,11 @@ from swarm.docker_api.object_index import ObjectIndex
 from swarm.docker_api.service_json import render_service
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.changes import Create, Delete, Kind, Update
+from swarm.model.features import Feature
 from swarm.model.ids import RaftId, ServiceId
 from swarm.model.objects import ManagerStatus, NodeStatus, Service, UpdateStatus
 from swarm.model.specs import ClusterSettings, ContainerSpec, NodeDescription, Port, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState, PortProtocol, PublishMode, Role, UpdateState
-from swarm.model.versions import INGRESS_PORTS_VERSION
 from swarm.plan.requests import lookup
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.lookup import find_service
@@ -29,7 +29,7 @@ EVERYWHERE = Port(80, 8080, mode=PublishMode.INGRESS)
 HERE = Port(80, 8080)
 
 
-def world_with(*, version: int = INGRESS_PORTS_VERSION, plugins: tuple[tuple[str, str], ...] = (MESH_PLUGIN,)) -> World:
+def world_with(*, version: int = Feature.INGRESS_PORTS, plugins: tuple[tuple[str, str], ...] = (MESH_PLUGIN,)) -> World:
     world = World()
     description = NodeDescription(hostname="m1", version=version, plugins=plugins)
     world.node("m1", role=Role.MANAGER, manager=ManagerStatus(RaftId(1), "10.0.0.1:4242"), description=description)
@@ -55,7 +55,7 @@ def expect_port_conflict(world: World, spec: ServiceSpec, former: Service | None
 def test_port_mode_defaults_to_ingress_if_all_managers_support_it() -> None:
     spec = container("web", OPEN)
     assert resolve_ports(world_with(), spec).ports == (EVERYWHERE,)
-    assert resolve_ports(world_with(version=INGRESS_PORTS_VERSION - 1), spec).ports == (HERE,)
+    assert resolve_ports(world_with(version=Feature.INGRESS_PORTS - 1), spec).ports == (HERE,)
     assert resolve_ports(world_with(plugins=()), spec).ports == (HERE,)
     at_address = evolve(OPEN, address="127.0.0.1")
     assert resolve_ports(world_with(), container("web", at_address)).ports == (evolve(HERE, address="127.0.0.1"),)

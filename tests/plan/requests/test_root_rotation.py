@@ -10,12 +10,12 @@ from swarm.ca import certificates as pki
 from swarm.ca.roots import compute_root_fingerprint, hash_root_key
 from swarm.ca.tokens import check_token_matches_root, parse_token
 from swarm.model.changes import Create, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.model.users import User
-from swarm.model.versions import VERSION
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.root_rotation import (
     ROTATION_GRACE_MIN_S,

@@ -11,6 +11,7 @@ from swarm.actors.dispatcher.permissions import get_permitted_file
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.actors.store.proposals import ENTRY_BYTES_MAX
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.features import VERSION, Feature
 from swarm.model.ids import FileNumber, Instant, RevisionNumber
 from swarm.model.objects import UpdateStatus, make_file_key
 from swarm.model.rules.spec_changes import describe_spec_changes
@@ -26,13 +27,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind, Role, UpdateState
-from swarm.model.versions import (
-    FILE_TEMPLATES_VERSION,
-    SECRET_DRIVERS_VERSION,
-    VERSION,
-    compute_message_version,
-    compute_transaction_version,
-)
+from swarm.model.versions import compute_message_version, compute_transaction_version
 from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.requests import secrets as secret_requests
 from swarm.plan.requests import services as service_requests
@@ -41,6 +36,7 @@ from swarm.plan.requests.lookup import find_node, find_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import GetFile
 from swarm.wire.messages.secrets import CreateFile, FileConsumer, UpdateFile
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.world import ME, NOW, World, check_spec, web
 from tests.plan.world import preview
 
@@ -103,13 +99,13 @@ def test_secrets_are_rejected_while_a_manager_is_too_old_to_apply_them(world: Fi
     """
     manager = NodeSpec(desired_role=Role.MANAGER)
     old, new = NodeDescription("m1", version=FIRST_PROTOCOL_VERSION), NodeDescription("m2", version=VERSION)
-    world.node("w1", description=old)
+    world.node("w1", description=evolve(old, hostname="w1"))
     world.node("joining", spec=manager, description=NodeDescription())
     world.node("new", spec=manager, description=new)
     group = secret_requests.create_file(world.store, CreateFile(SECRET, "key", b"one"), NOW)
     groups.check_manager_versions(world.store, group)
 
-    id = world.node("old", role=Role.MANAGER, description=old)
+    id = world.node("old", role=Role.MANAGER, manager=RAFT_MEMBER, description=old)
     with pytest.raises(SwarmError) as error:
         groups.check_manager_versions(world.store, group)
     assert error.value.code is ErrorCode.PRECONDITION
@@ -459,11 +455,11 @@ def test_templates_are_not_sent_to_managers_or_nodes_that_lack_support() -> None
     request = CreateFile(CONFIG, "conf", b"{{.Task.Slot}}", {}, "golang")
     assert (
         compute_message_version(request)
-        == FILE_TEMPLATES_VERSION
+        == Feature.FILE_TEMPLATES
         > compute_message_version(evolve(request, template=""))
     )
     group = secret_requests.create_file(world.store, request, NOW)
-    assert groups.compute_transaction_version(group) == FILE_TEMPLATES_VERSION
+    assert groups.compute_transaction_version(group) == Feature.FILE_TEMPLATES
     world.apply(group)
     world.using(web(), FileReference(CONFIG, "conf"))
     id = world.node("w1")
@@ -472,7 +468,7 @@ def test_templates_are_not_sent_to_managers_or_nodes_that_lack_support() -> None
     with pytest.raises(SwarmError, match="is a template, which this node's version of swarm cannot expand"):
         get_permitted_file(world.store, id, asked)
     node = find_node(world.store, "w1")
-    world.apply((Update(evolve(node, description=evolve(node.description, version=FILE_TEMPLATES_VERSION))),))
+    world.apply((Update(evolve(node, description=evolve(node.description, version=Feature.FILE_TEMPLATES))),))
     assert get_permitted_file(world.store, id, asked).template == "golang"
 
 
@@ -515,4 +511,4 @@ def test_invalid_secret_driver_is_rejected(kind: FileKind, data: bytes, driver: 
 def test_driver_backed_secret_requires_managers_that_support_it() -> None:
     world, request = FilesWorld(), CreateFile(SECRET, "key", b"", {}, "", "vault")
     group = secret_requests.create_file(world.store, request, NOW)
-    assert compute_message_version(request) == compute_transaction_version(group) == SECRET_DRIVERS_VERSION
+    assert compute_message_version(request) == compute_transaction_version(group) == Feature.SECRET_DRIVERS

@@ -9,11 +9,12 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.objects import Volume
 from swarm.model.specs import CsiVolumeSpec, Global, Mount, Replicated
 from swarm.model.states import MountType, NodeState, Role
 from swarm.model.users import User, UserRole
-from swarm.model.versions import BACKUPS_VERSION, compute_message_version
+from swarm.model.versions import compute_message_version
 from swarm.model.volumes.archives import CONFIRMATION_DETAIL, ArchiveAction, ArchiveGrant, VolumeArchiveSpec
 from swarm.plan.requests.csi_volumes import create_csi_volume
 from swarm.plan.requests.volume_archives import authorize_archive, choose_archive_node, commit_import, split_volume_path
@@ -87,12 +88,12 @@ def test_volume_on_a_lost_node_can_only_be_imported_to_a_named_node():
 def test_older_node_or_manager_is_named():
     world = make_running_marker_world()
     node = world.store.node("w1")
-    world.commit(Update(evolve(node, description=evolve(node.description, version=BACKUPS_VERSION - 1))))
+    world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.BACKUPS - 1))))
     assert_all_refused(world, "w1, which runs an older version")
-    world.add_node("m9", NodeState.READY, version=BACKUPS_VERSION - 1, role=Role.MANAGER)
+    world.add_node("m9", NodeState.READY, version=Feature.BACKUPS - 1, role=Role.MANAGER)
     assert_all_refused(world, "m9 must be upgraded")
     # An older manager that receives the request itself rejects its versioned tag, and says that it must be upgraded.
-    assert compute_message_version(RunExec("data", VolumeArchiveSpec(EXPORT), "")) == BACKUPS_VERSION
+    assert compute_message_version(RunExec("data", VolumeArchiveSpec(EXPORT), "")) == Feature.BACKUPS
 
 
 def test_csi_volumes_shares_and_per_node_volumes_are_refused_by_name():

@@ -7,12 +7,12 @@ from attrs import evolve
 
 from swarm.actors.volumes.node_requests import build_requests_by_node
 from swarm.model.changes import Create, Delete, Kind, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, Mount, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState, VolumeMovePhase
 from swarm.model.store.volume_table import VolumeTable
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.requests.volume_directories import set_primary_nodes
 from swarm.plan.requests.volumes import list_volume_views, move_volume, remove_volumes
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -98,7 +98,7 @@ def world_with_movable_volume() -> World:
     for name in ("w1", "w2"):
         node = world.store.node(_id(world, name))
         assert node is not None
-        described = evolve(node.description, executors=("docker",), version=VOLUME_AFFINITY_VERSION)
+        described = evolve(node.description, executors=("docker",), version=Feature.VOLUME_AFFINITY)
         world.apply((Update(evolve(node, description=described)),))
     world.apply((Create(Volume("pgdata", (VolumePrimary(_id(world, "w1"), "w1"),), NOW)),))
     return world

@@ -9,12 +9,12 @@ import pytest
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Delete, Kind
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Network
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import FIRST_PROTOCOL_VERSION, GenericResource, Mount, Platform, Port
 from swarm.model.states import Availability, MountType, NodeState, PortProtocol, PublishMode, Role, TaskState
-from swarm.model.versions import FILES_AND_NETWORKS_VERSION
 from tests.plan.scheduler.world import CORE, GIB, World, host_port
 
 
@@ -470,7 +470,7 @@ def test_older_node_is_not_used_for_address_bound_ports_or_internal_networks() -
     world.apply(
         Create(Network("vault", 1, "10.64.0.0/16", is_internal=True)), Create(Network("back", 2, "10.65.0.0/16"))
     )
-    world.node("n1", number=1, plugins=(NETWORK_PLUGIN,), version=FILES_AND_NETWORKS_VERSION)
+    world.node("n1", number=1, plugins=(NETWORK_PLUGIN,), version=Feature.FILES_AND_NETWORKS)
     world.service("local", ports=(Port(80, 80, address="127.0.0.1"),))
     world.service("open", ports=(Port(81, 81),))
     world.service("db", networks=("vault",))

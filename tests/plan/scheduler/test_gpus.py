@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.common.gpus import parse_gpu_request
+from swarm.model.features import Feature
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
@@ -16,14 +17,14 @@ from swarm.model.specs import (
     ServiceSpec,
 )
 from swarm.model.states import NodeState
-from swarm.model.versions import GPU_VENDORS_VERSION, compute_message_version, compute_spec_version
+from swarm.model.versions import compute_message_version, compute_spec_version
 from swarm.plan.requests.services import check_spec
 from swarm.plan.scheduler.explain import explain_spec_placement
 from swarm.wire.messages.control import CreateService
 from tests.plan.scheduler.test_host_privileges import change, service
 from tests.plan.volumes.world import World
 
-OLDER = GPU_VENDORS_VERSION - 1
+OLDER = Feature.GPU_VENDORS - 1
 CARD = Gpu("GPU-5fd4f087-86f3-7a43-b711-4771313afc50", "nvidia")
 SECOND_CARD = Gpu("GPU-0f9ea8f2-3b8c-0b5e-1c51-0f6c0e4f1c2d", "nvidia")
 INTEL = Gpu("/dev/dri/renderD128", "intel")
@@ -192,11 +193,11 @@ def test_older_node_with_a_render_node_takes_plain_reservations_only() -> None:
 
 
 def test_only_managers_must_be_upgraded_for_the_nvidia_driver() -> None:
-    assert compute_message_version(CreateService(request("1"))) < GPU_VENDORS_VERSION
-    assert compute_message_version(CreateService(request("driver=nvidia"))) == GPU_VENDORS_VERSION
-    assert compute_spec_version(request("driver=nvidia")) < GPU_VENDORS_VERSION
+    assert compute_message_version(CreateService(request("1"))) < Feature.GPU_VENDORS
+    assert compute_message_version(CreateService(request("driver=nvidia"))) == Feature.GPU_VENDORS
+    assert compute_spec_version(request("driver=nvidia")) < Feature.GPU_VENDORS
     for spec in (request("driver=intel"), service(ContainerSpec("app", devices=("a.com/b=c",)))):
-        assert compute_spec_version(spec) == GPU_VENDORS_VERSION
+        assert compute_spec_version(spec) == Feature.GPU_VENDORS
 
 
 @pytest.mark.parametrize(("driver", "is_kept"), [("nvidia", True), ("intel", False)])

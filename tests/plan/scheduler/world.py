@@ -8,6 +8,7 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
+from swarm.model.features import VERSION
 from swarm.model.ids import FileNumber, Instant, NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import INITIAL_TASK_STATUS, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import (
@@ -32,7 +33,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, FileKind, NodeState, PortProtocol, PublishMode, Role, TaskState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.plan.scheduler.memory import SchedulerMemory
 from swarm.plan.scheduler.planner import Scheduler
 

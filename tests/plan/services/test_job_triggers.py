@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve, fields
 
 from swarm.model.cron.runs import RUN_HISTORY_MAX, JobRun, RunState
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import (
     Confinement,
@@ -25,7 +26,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import EndpointMode, TaskState
-from swarm.model.versions import DORMANT_JOBS_VERSION, compute_transaction_version
+from swarm.model.versions import compute_transaction_version
 from swarm.plan.cron import history
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.requests.services import create_service, update_service
@@ -223,7 +224,7 @@ def test_removing_a_schedule_needs_managers_that_keep_the_job_dormant() -> None:
     world = world_with_job()
     job = world.service()
     removal = update_service(world.store, job.id, job.version, make_job_spec(None), NodeId("m"), world.now)
-    assert compute_transaction_version(removal) == DORMANT_JOBS_VERSION
+    assert compute_transaction_version(removal) == Feature.DORMANT_JOBS
 
 
 def test_run_without_a_record_has_ended_only_if_a_later_one_has_started() -> None:

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Advance, Kind, Update
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
@@ -46,12 +47,12 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.model.versions import PREFETCH_VERSION
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.prefetch import can_prefetch
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.updates import EarlyStopChecker
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.world import (
     FAST,
     CountingIds,
@@ -333,12 +334,12 @@ def test_no_prefetch_is_requested_where_it_cannot_help(case: str) -> None:
     world, new = start_world(mode=Replicated(1)), make_web("v2", mode=Replicated(1))
     (old,) = world.running()
     if case == "older nodes":
-        describe_node(world, old.node_id, version=PREFETCH_VERSION - 1)
+        describe_node(world, old.node_id, version=Feature.PREFETCH - 1)
     elif case == "older manager":
-        world.add_node("m", version=PREFETCH_VERSION - 1)
+        world.add_node("m", version=Feature.PREFETCH - 1)
         manager = world.store.node(NodeId("m"))
         assert manager is not None
-        world.commit(Update(evolve(manager, role=Role.MANAGER)))
+        world.commit(Update(evolve(manager, role=Role.MANAGER, manager=RAFT_MEMBER)))
     elif case == "other node":
         new = make_web("v2", mode=Replicated(1), placement=Placement((f"node.hostname!={old.node_id}",)))
     elif case == "start first":

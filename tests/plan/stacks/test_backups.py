@@ -11,12 +11,13 @@ from swarm.model.backups.policy import BackupPolicy, Retention
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget, TargetConnection, build_volume_repository_path
 from swarm.model.changes import Create
+from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Volume
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, TaskSpec
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration, StackPart, VolumeBackup
 from swarm.model.users import USER_PREFIX, User, UserRole
-from swarm.model.versions import BACKUPS_VERSION, compute_message_version, compute_transaction_version
+from swarm.model.versions import compute_message_version, compute_transaction_version
 from swarm.plan.backups.due import select_snapshots_to_forget
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.planner import BackupsPlanner
@@ -168,10 +169,10 @@ def test_older_managers_get_no_declaration_with_backups() -> None:
     declaration = database(DAILY)
     *_, last = batches = batch_declaration(declaration, 1)
     assert join_fragments("shop", batches) == declaration
-    assert compute_message_version(DeployStack(declaration)) == BACKUPS_VERSION
-    assert compute_message_version(UploadStackFragment(last)) == BACKUPS_VERSION
-    assert compute_transaction_version((Create(StackPart("p", last)),)) == BACKUPS_VERSION
-    assert compute_message_version(DeployStack(database())) < BACKUPS_VERSION
+    assert compute_message_version(DeployStack(declaration)) == Feature.BACKUPS
+    assert compute_message_version(UploadStackFragment(last)) == Feature.BACKUPS
+    assert compute_transaction_version((Create(StackPart("p", last)),)) == Feature.BACKUPS
+    assert compute_message_version(DeployStack(database())) < Feature.BACKUPS
 
 
 def test_template_covers_the_first_slot_of_a_service_without_replicas() -> None:

@@ -8,6 +8,7 @@ from attrs import evolve
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.codec.changes import decode_objects, encode_objects
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import (
@@ -24,13 +25,13 @@ from swarm.model.specs.networks import NetworkSpec
 from swarm.model.stacks import FailurePolicy, ReleaseKind, ReleaseResult, StackDeclaration, StackFile, StackPart
 from swarm.model.states import FileKind, Role, UpdateOrder, UpdateState
 from swarm.model.store.store import Store
-from swarm.model.versions import RELEASES_VERSION
 from swarm.plan.images.needs import filter_needed_references, find_image_consumers
 from swarm.plan.images.views import list_cluster_images
 from swarm.plan.requests.secrets import create_file, remove_files, update_file
 from swarm.plan.requests.services import create_service, start_run
 from swarm.plan.stacks import history
 from swarm.wire.messages.secrets import UpdateFile
+from tests.plan.members import get_manager_status
 from tests.plan.stacks.world import (
     LABELS,
     PASSWORD,
@@ -54,7 +55,11 @@ def list_history(world: StackWorld) -> list[str]:
 def describe_node(world: StackWorld, role: Role = Role.WORKER, **fields: object) -> None:
     node = world.store.node(NodeId("a"))
     assert node is not None
-    world.commit(Update(evolve(node, role=role, description=evolve(node.description, **fields))))
+    world.commit(
+        Update(
+            evolve(node, role=role, manager=get_manager_status(role), description=evolve(node.description, **fields))
+        )
+    )
 
 
 def create_outside_a_release(world: StackWorld, name: str) -> None:
@@ -207,12 +212,12 @@ def test_rollback_is_refused_at_once_if_an_image_is_gone() -> None:
 
 def test_labeled_services_are_adopted_without_a_restart_once_all_managers_are_upgraded() -> None:
     world = StackWorld()
-    describe_node(world, Role.MANAGER, version=RELEASES_VERSION - 1)
+    describe_node(world, Role.MANAGER, version=Feature.RELEASES - 1)
     create_outside_a_release(world, "web")
     world.pass_time(10)
     before = world.running_ids()
     assert world.store.stacks.get("shop") is None
-    describe_node(world, Role.MANAGER, version=RELEASES_VERSION)
+    describe_node(world, Role.MANAGER, version=Feature.RELEASES)
     world.pass_time(10)
     assert list_history(world) == ["1 adopted"] and world.running_ids() == before
 

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from swarm.actors.volumes.node_requests import build_requests_by_node
 from swarm.model.changes import Create, Update
+from swarm.model.features import Feature
 from swarm.model.ids import TaskId
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement, Replicated, ReplicatedJob
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeMovePhase
-from swarm.model.versions import VOLUME_GENERATIONS_VERSION
 from swarm.model.volumes.markers import VolumeMarker, continue_generation, derive_generation, start_generation
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.requests.volume_directories import set_primary_nodes
@@ -533,7 +533,7 @@ def test_reconciling_is_idempotent_and_never_returns_to_an_older_generation(mark
 def test_volume_moves_off_a_node_that_was_downgraded():
     world = make_running_marker_world()
     generation, node = world.volume().homes[0].generation, world.store.node("w1")
-    world.commit(Update(evolve(node, description=evolve(node.description, version=VOLUME_GENERATIONS_VERSION - 1))))
+    world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.VOLUME_GENERATIONS - 1))))
     # The node's last report stays in the store, and the node writes no markers.
     world.held |= {"supersessions", "asides"}
     world.move("w2")

@@ -8,11 +8,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.changes import Advance, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumeMove
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ResourceRequirements, Resources, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState, VolumeMovePhase
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.quarantine import PlanningError
 from swarm.plan.requests.volume_directories import set_primary_nodes
 from swarm.plan.requests.volumes import move_volume
@@ -204,7 +204,7 @@ def test_move_is_aborted_without_effect_if_either_node_is_lost(lost: str, when: 
 
 def test_service_stays_on_a_drained_node_until_another_node_is_eligible() -> None:
     world = MovingWorld("w1")
-    world.add_node("old", version=VOLUME_AFFINITY_VERSION - 1)
+    world.add_node("old", version=Feature.VOLUME_AFFINITY - 1)
     world.set_node("old", availability=PAUSE)
     world.create(database())
     world.run()

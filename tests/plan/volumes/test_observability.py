@@ -11,12 +11,12 @@ from swarm.actors.web.exposition import render_metrics
 from swarm.actors.web.families import collect_volume_metrics
 from swarm.docker_api.event_json import convert_events
 from swarm.model.changes import Change, Create, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Network, Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, VolumeMovePhase, VolumeReportState
 from swarm.model.store.store import Store
-from swarm.model.versions import VERSION
 from swarm.model.volumes.local import RestoreVerification, Volume, VolumeMove, VolumePrimary
 from swarm.model.volumes.markers import (
     DirectoryRole,

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model.changes import Advance, Create, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -24,7 +25,6 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Role, TaskState, UpdateOrder
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.scheduler import by_volume
 from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.scheduler.memory import RETRY_BLOCKED_GROUPS_KEY
@@ -88,7 +88,7 @@ def test_database_of_a_departed_node_reports_it_and_starts_nowhere_else() -> Non
     world.pass_time(60)
     assert world.where() == [], "a hostname does not prove that it is the same disk"
     world.remove_node("new")
-    old_release = make_node_description(home, VOLUME_AFFINITY_VERSION)
+    old_release = make_node_description(home, Feature.VOLUME_AFFINITY)
     world.commit(Create(Node(NodeId("old"), description=old_release, status=NodeStatus(NodeState.READY))))
     world.pass_time(60)
     assert world.where() == ["old"] == world.homes(), "a node without markers is still recognized by its name"
@@ -191,7 +191,7 @@ def test_volume_is_not_bound_to_a_node_where_no_task_started() -> None:
 
 def test_upgraded_cluster_derives_primary_nodes_from_its_tasks() -> None:
     world = World("w1 w2")
-    world.add_node("m1", version=VOLUME_AFFINITY_VERSION - 1, role=Role.MANAGER)
+    world.add_node("m1", version=Feature.VOLUME_AFFINITY - 1, role=Role.MANAGER)
     world.set_node("m1", availability=DRAIN)
     world.create(database())
     world.pass_time(200)
@@ -199,7 +199,7 @@ def test_upgraded_cluster_derives_primary_nodes_from_its_tasks() -> None:
     assert world.homes() == []
     manager = world.store.node(NodeId("m1"))
     assert manager is not None
-    world.commit(Update(evolve(manager, description=evolve(manager.description, version=VOLUME_AFFINITY_VERSION))))
+    world.commit(Update(evolve(manager, description=evolve(manager.description, version=Feature.VOLUME_AFFINITY))))
     world.set_node(home, availability=DRAIN)
     world.new_leader()
     world.pass_time(200)

@@ -6,11 +6,11 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, Mount, Replicated
 from swarm.model.states import Availability, NodeState
-from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.volumes.replication import REPLICA_NODE_GRACE_S, find_replication_error
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
 from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
@@ -124,7 +124,7 @@ def test_two_replicas_are_refreshed_one_at_a_time() -> None:
 
 def test_replica_goes_to_a_node_that_can_run_the_service() -> None:
     world = ReplicationWorld("w1")
-    world.add_node("old", version=VOLUME_AFFINITY_VERSION - 1)
+    world.add_node("old", version=Feature.VOLUME_AFFINITY - 1)
     world.create(database())
     world.run()
     world.rule()

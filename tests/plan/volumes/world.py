@@ -8,15 +8,16 @@ from attrs import evolve
 
 from swarm.model.changes import Create, Kind
 from swarm.model.events import Event
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Service, Task
 from swarm.model.specs import ContainerSpec, Mount, NodeDescription, Replicated, ServiceMode, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, Role, TaskState
-from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.volumes.planner import VolumesPlanner
 from tests.plan import world
+from tests.plan.members import get_manager_status
 from tests.plan.world import FAST
 
 
@@ -35,7 +36,15 @@ class World(world.World):
     ) -> None:
         description = make_node_description(name, version)
         self.commit(
-            Create(Node(NodeId(name), role=role, description=description, status=NodeStatus(state, since=self.now)))
+            Create(
+                Node(
+                    NodeId(name),
+                    role=role,
+                    manager=get_manager_status(role),
+                    description=description,
+                    status=NodeStatus(state, since=self.now),
+                )
+            )
         )
 
     def program(self, task: Task) -> str:

@@ -17,13 +17,12 @@ from attrs import evolve
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.model.changes import Kind, Transaction
 from swarm.model.failures import TaskFailure
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Task
 from swarm.model.store.view import StoreView
-from swarm.model.versions import TASK_FAILURES_VERSION
 from swarm.plan.failures import retention
 from swarm.plan.failures.events import describe_failure, has_failed, list_unrecorded_failures
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -79,7 +78,7 @@ class FailureRecorder(Actor):
                 for event in message.events
                 if isinstance(task := event.after, Task) and has_failed(task) and event.alters(Task, has_failed)
             ]
-        if not failures or list_older_managers(view, TASK_FAILURES_VERSION):
+        if not failures or not view.versions.supports(Feature.TASK_FAILURES):
             return
         for failure in failures:
             queue = self._pending.get(failure.service_id, deque())
@@ -138,7 +137,7 @@ class FailureRecorder(Actor):
             await trio.sleep(EXPIRY_INTERVAL_S)
 
     async def _propose(self, transaction: Transaction) -> None:
-        if not transaction or list_older_managers(self._get_view(), TASK_FAILURES_VERSION):
+        if not transaction or not self._get_view().versions.supports(Feature.TASK_FAILURES):
             return
         # An error means that this leader is losing its quorum. The next leader looks for what is missing.
         with suppress(SwarmError):

@@ -11,12 +11,11 @@ from attrs import evolve
 
 from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
 from swarm.actors.store.messages import ReadBarrier, WatchStore
+from swarm.model.features import Feature
 from swarm.model.store.view import StoreView
-from swarm.model.versions import TASK_FAILURES_VERSION
 from swarm.plan.cluster_events import EVENT_KINDS, ClusterEvent, EventAction
 from swarm.plan.failures.events import add_recorded_failures, attach_output, is_record_expected
 from swarm.plan.journal import START_POSITION, EventPosition, Journal, get_event_position
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
@@ -71,7 +70,7 @@ async def _add_output(view: StoreView, batch: EventBatch, clock: Clock) -> Event
     """Return the batch with the output of its failed tasks, waiting briefly for output that is still being read."""
     if not any(event.action == EventAction.FAIL for event in batch.events):
         return batch
-    is_recording = not list_older_managers(view, TASK_FAILURES_VERSION)
+    is_recording = view.versions.supports(Feature.TASK_FAILURES)
     awaited = [event for event in batch.events if is_recording and clock.now() - event.at < OUTPUT_WAIT_S]
     with trio.move_on_after(OUTPUT_WAIT_S):
         # Polling is brief and bounded, and is simpler than a second store subscription for each reader.

@@ -25,6 +25,7 @@ from swarm.docker_api.object_index import PREDEFINED_NETWORKS, ObjectIndex
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.cron.swarm_cronjob import convert_cronjob_service, convert_cronjob_update
+from swarm.model.features import Feature
 from swarm.model.ids import Version
 from swarm.model.ingress.label import qualify_auth_secrets
 from swarm.model.labels import ROUTES_LABEL
@@ -33,8 +34,6 @@ from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
-from swarm.model.versions import ACCESS_CONTROL_VERSION
-from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.services.revise import force_redeployed_job
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService, RollbackService, UpdateService
@@ -175,7 +174,7 @@ def _can_leader_restore_hidden_fields(view: StoreView) -> bool:
     Restoring the hidden fields on this node is only a fallback. Doing so puts hidden names into the request, and the
     leader's errors may quote any name that a request contains.
     """
-    return not list_older_managers(view, ACCESS_CONTROL_VERSION)
+    return view.versions.supports(Feature.ACCESS_CONTROL)
 
 
 def _check_version(index: ObjectIndex, service: Service, version: Version) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
+from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, VolumeScope, VolumeSharing
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import CSI_DIRECTORIES_VERSION
 from swarm.model.volumes.csi import CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 from swarm.plan.formatting import format_list
@@ -93,7 +93,7 @@ def find_preassigned_obstacle(view: StoreView, spec: ServiceSpec, task: Task) ->
 
 
 def _supports_owner(volume: CsiVolume, node: Node) -> bool:
-    return not volume.spec.file_owner or node.description.version >= CSI_DIRECTORIES_VERSION
+    return not volume.spec.file_owner or node.description.version >= Feature.CSI_DIRECTORIES
 
 
 def _build_outdated_node_affinity(view: StoreView, volume: CsiVolume, nodes: Collection[Node]) -> VolumeAffinity:

@@ -19,6 +19,7 @@ from swarm.plan.requests.transactions import check_manager_versions
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.world import NOW, World
 
 ROOT = pki.create_root_certificate(pki.generate_key(b"r" * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES), 1.8e9)
@@ -77,7 +78,7 @@ def test_number_of_tokens_is_limited(world: World) -> None:
 
 
 def test_token_creation_fails_naming_an_outdated_manager(world: World) -> None:
-    old = Node(NodeId("m0"), role=Role.MANAGER, description=NodeDescription("elder", version=3))
+    old = Node(NodeId("m0"), role=Role.MANAGER, manager=RAFT_MEMBER, description=NodeDescription("elder", version=3))
     world.apply((Create(old),))
     with pytest.raises(SwarmError, match="elder runs an older version"):
         add_token(world)

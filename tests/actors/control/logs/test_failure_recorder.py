@@ -8,10 +8,10 @@ import trio
 from attrs import evolve
 
 from swarm.model.changes import Update
+from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant, TaskId
 from swarm.model.specs import ProcessSpec, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import RestartCondition
-from swarm.model.versions import TASK_FAILURES_VERSION
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.testing.executor import TaskScript
 from swarm.testing.world import World, run_world
@@ -66,7 +66,7 @@ def test_nothing_is_recorded_while_a_manager_is_older() -> None:
         await world.boot(managers=1, workers=0)
         await world.converge(within_s=60)
         (node,) = world.checkers.store.nodes()
-        older = evolve(node.description, version=TASK_FAILURES_VERSION - 1)
+        older = evolve(node.description, version=Feature.TASK_FAILURES - 1)
         await write(world, Update(evolve(node, description=older)))
         await world.ask("m1", CreateService(evolve(WEB, task=ONCE)))
         await trio.sleep(2)

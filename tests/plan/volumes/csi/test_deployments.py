@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create, Update
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.specs import (
     ContainerSpec,
@@ -20,12 +21,7 @@ from swarm.model.specs import (
     Topology,
 )
 from swarm.model.states import Availability, CsiVolumePhase, MountType, NodeState, TaskState, VolumeScope, VolumeSharing
-from swarm.model.versions import (
-    CSI_DIRECTORIES_VERSION,
-    compute_message_version,
-    compute_spec_version,
-    compute_transaction_version,
-)
+from swarm.model.versions import compute_message_version, compute_spec_version, compute_transaction_version
 from swarm.model.volumes.csi import CsiVolume, may_initialize_mount
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
 from swarm.plan.scheduler.explain import explain_pending_task
@@ -331,7 +327,7 @@ def test_volume_of_a_task_that_is_never_replaced_is_detached() -> None:
 def test_volume_with_an_owner_is_kept_from_older_nodes(mode: Replicated | Global) -> None:
     world = World("w1")
     (node,) = world.store.nodes()
-    world.commit(Update(evolve(node, description=evolve(node.description, version=CSI_DIRECTORIES_VERSION - 1))))
+    world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.CSI_DIRECTORIES - 1))))
     world.make(file_owner="472")
     world.create(database(mode=mode))
     world.run()
@@ -346,7 +342,7 @@ def test_owners_and_subpaths_need_upgraded_managers() -> None:
         compute_transaction_version((Create(CsiVolume("1", volume)),)),
         compute_spec_version(ServiceSpec("db", TaskSpec(container))),
     }
-    assert versions == {CSI_DIRECTORIES_VERSION}
+    assert versions == {Feature.CSI_DIRECTORIES}
 
 
 @pytest.mark.parametrize(

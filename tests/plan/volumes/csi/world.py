@@ -11,6 +11,7 @@ from collections.abc import Callable
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Kind, Update
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Task
 from swarm.model.specs import (
@@ -26,7 +27,6 @@ from swarm.model.specs import (
     Topology,
 )
 from swarm.model.states import CsiClaimPhase, MountType, NodeState, TaskState, VolumeScope
-from swarm.model.versions import VERSION
 from swarm.model.volumes.csi import CsiClaim, CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.scheduler.planner import Scheduler
