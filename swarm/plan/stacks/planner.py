@@ -17,7 +17,7 @@ from attrs import define, evolve, field
 
 from swarm.model.audit import AuditRecord
 from swarm.model.changes import AppendAudit, Kind, Transaction, Update
-from swarm.model.errors import SwarmError
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, ServiceId
@@ -47,8 +47,9 @@ from swarm.plan.stacks import history
 from swarm.plan.stacks.access_rules import keep_concurrent_rules, keep_operator_rules
 from swarm.plan.stacks.apply import StepContext, build_step_skipping_routes, build_step_transaction
 from swarm.plan.stacks.declarations import load_parts
+from swarm.plan.stacks.handovers import find_old_writer
 from swarm.plan.stacks.inventory import read_inventory
-from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus, StepFailure
+from swarm.plan.stacks.monitor import STALL_RECHECK_S, ReleaseMonitor, ReleaseStatus, StepFailure
 from swarm.plan.stacks.prepare import PREPARE_TIMEOUT_S, ImagePulls, find_executing_job
 from swarm.plan.stacks.rollback import build_automatic_rollback, find_lost_images, find_previous_release
 from swarm.plan.stacks.steps import find_current_stage, only_creates_services, plan_steps
@@ -71,6 +72,8 @@ class _Attempt:
     began_at: Instant
     monitor: ReleaseMonitor = field(factory=ReleaseMonitor)
     pulls: ImagePulls = field(factory=ImagePulls)
+    held_since: dict[int, Instant] = field(factory=dict)
+    """For each step that has waited for an old writer to stop, the start of that wait."""
 
 
 @define
@@ -249,6 +252,10 @@ def _advance_release(
     may_skip_routes = is_rolling_back and not status.is_busy
     for skips_routes, index in product((False, True) if may_skip_routes else (False,), status.ready):
         try:
+            if _is_old_writer_stopping(view, ctx, attempt, index):
+                status.is_busy = True
+                status.recheck_at = min(filter(None, [status.recheck_at, Instant(now + STALL_RECHECK_S)]))
+                continue
             return _Outcome((_apply_step(view, stack, ctx, index, skips_routes=skips_routes),))
         except SwarmError as error:
             step = release.steps[index]
@@ -260,6 +267,20 @@ def _advance_release(
     if failure := status.failure or refusal or status.tolerated:
         return _Outcome(_fail(view, stack, ctx, failure))
     return _Outcome(_finish(view, stack, ctx))
+
+
+def _is_old_writer_stopping(view: StoreView, ctx: StepContext, attempt: _Attempt, index: int) -> bool:
+    """Return True if a step must wait for a task to give up a directory. Raises `SwarmError` if waiting will not help."""
+    found = find_old_writer(view, ctx.declaration, ctx.release.steps[index])
+    if found is None:
+        return False
+    task, handover = found
+    waited_s = ctx.now - attempt.held_since.setdefault(index, ctx.now)
+    is_stopping = not task.is_live or view.service(task.service_id) is None
+    if is_stopping and waited_s < max(PREPARE_TIMEOUT_S, ctx.release.timeout_s):
+        return True
+    text = f"task {task.id} of {handover.old_writer} still writes to {handover.path}; deploy again once it has stopped"
+    raise SwarmError(ErrorCode.PRECONDITION, text)
 
 
 def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome | StepFailure | None:

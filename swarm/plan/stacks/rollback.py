@@ -20,6 +20,7 @@ from swarm.model.stacks import (
     Stack,
     StackDeclaration,
     StackFile,
+    StepStage,
     StepVerb,
 )
 from swarm.model.states import FileKind
@@ -124,7 +125,9 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     superseded = [step for entry in earlier if entry.result is ReleaseResult.SUPERSEDED for step in entry.changes]
     existing = {service.spec.name for service in view.stacks.list_services(stack.name)}
     declared = {spec.name for spec in restored.services}
-    left_out = declared - existing - _collect_service_names(applied, StepVerb.REMOVE)
+    # A service that made way for its successor must return, since the rollback removes that successor.
+    displaced = [step for step in superseded if step.stage is not StepStage.CLEANUP]
+    left_out = declared - existing - _collect_service_names([*applied, *displaced], StepVerb.REMOVE)
     left_out |= existing - declared - _collect_service_names([*applied, *superseded], StepVerb.CREATE)
     left_out |= existing - _collect_service_names(attempted if release.phase is ReleasePhase.ROLLOUT else applied)
     changed = {(step.kind, step.name) for step in attempted}

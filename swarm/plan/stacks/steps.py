@@ -21,6 +21,7 @@ from swarm.model.states import PAUSED_UPDATE_STATES, PortProtocol
 from swarm.model.store.route_checks import list_occupied_tcp_ports
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy
 from swarm.plan.stacks.backups import expand_backup_rules, plan_backup_steps
+from swarm.plan.stacks.handovers import Handover, find_handovers, order_removals
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, is_updating
 from swarm.plan.stacks.jobs import find_awaited_names, is_unscheduled_job
 from swarm.plan.stacks.routes import order_route_moves, spread_access_rules
@@ -29,6 +30,8 @@ from swarm.plan.start_order.cycles import sort_by_start_order
 
 RestoreHiddenFields: TypeAlias = Callable[[ServiceSpec, Service], ServiceSpec]
 """A function that completes a requested spec with the parts of the stored service that its author cannot see."""
+_Graph: TypeAlias = Mapping[str, Sequence[str]]
+"""For each declared service, the names of the services whose steps come before its own."""
 
 
 def resolve_declaration(
@@ -59,23 +62,18 @@ def plan_steps(
     obsolete = find_obsolete_services(declaration, inventory) if prune else []
     handled = {spec.name for spec in declaration.services} | {service.spec.name for service in obsolete}
     outsiders = {name: keys for name, keys in inventory.stale.items() if name not in handled}
-    # A service that is removed normally keeps serving until the end, unless its successor needs its published port.
-    ports = {port for spec in declaration.services for port in _list_port_keys(spec)}
-    has_routes = any(spec.routes for spec in declaration.services)
-    occupied = {number for spec in declaration.services for number in list_occupied_tcp_ports(spec)}
-    ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports if has_routes or number in occupied}
+    declared = {spec.name: spec for spec in declaration.services}
+    stored = {service.spec.name: service.spec for service in inventory.services}
+    handovers = find_handovers({name: spec for name, spec in stored.items() if name in handled}, declared)
+    graph, recreated = _order_old_writers_first(declared, stored, handovers)
+    # A service that is removed normally keeps serving until the end, unless its successor needs its port or its data.
+    urgent = _find_port_holders(declaration, inventory, obsolete) | set(recreated)
+    early = urgent | {handover.old_writer for handover in handovers}
     reason = "not in the restored release" if is_restoring else "no longer in the file"
+    reasons = {**{it.spec.name: reason for it in obsolete}, **dict.fromkeys(recreated, "to be created again")}
     removals = [
-        ReleaseStep(
-            StepVerb.REMOVE,
-            "service",
-            service.spec.name,
-            reason,
-            StepStage.CLEANUP
-            if ports.isdisjoint(_list_released_ports(service.spec, inventory, has_routes))
-            else StepStage.SERVICES,
-        )
-        for service in obsolete
+        ReleaseStep(StepVerb.REMOVE, "service", name, text, StepStage.SERVICES if name in early else StepStage.CLEANUP)
+        for name, text in reasons.items()
     ]
     backups = list(plan_backup_steps(declaration, inventory))
     steps = [
@@ -85,14 +83,23 @@ def plan_steps(
         *_plan_replication_steps(declaration, inventory, StepStage.RESOURCES),
         *(step for step in removals if step.stage is StepStage.SERVICES),
     ]
-    steps += _plan_service_steps(declaration, inventory, len(steps), is_restoring)
-    stored = {service.spec.name: service.spec for service in inventory.services}
+    remaining = evolve(inventory, services=tuple(it for it in inventory.services if it.spec.name not in recreated))
+    steps += _plan_service_steps(declaration, graph, remaining, len(steps), is_restoring)
     return (
-        *order_route_moves(steps, {spec.name: spec for spec in declaration.services}, stored),
+        *order_route_moves(order_removals(steps, handovers, urgent), declared, stored),
         *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted(outsiders)),
         *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
         *(step for step in (*backups, *removals) if step.stage is StepStage.CLEANUP),
     )
+
+
+def _find_port_holders(declaration: StackDeclaration, inventory: Inventory, obsolete: Iterable[Service]) -> set[str]:
+    """Return the names of the obsolete services that hold a port which the declaration needs."""
+    ports = {port for spec in declaration.services for port in _list_port_keys(spec)}
+    has_routes = any(spec.routes for spec in declaration.services)
+    occupied = {number for spec in declaration.services for number in list_occupied_tcp_ports(spec)}
+    ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports if has_routes or number in occupied}
+    return {it.spec.name for it in obsolete if ports.intersection(_list_released_ports(it.spec, inventory, has_routes))}
 
 
 def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
@@ -175,28 +182,46 @@ def group_by_start_order(specs: Iterable[ServiceSpec]) -> list[list[str]]:
     return sort_by_start_order({spec.name: [needed.service for needed in spec.after] for spec in specs})
 
 
+def _order_old_writers_first(
+    declared: Mapping[str, ServiceSpec], stored: Mapping[str, ServiceSpec], handovers: Iterable[Handover]
+) -> tuple[_Graph, list[str]]:
+    """Return the order of the services' steps, in which a service gives up a directory before another one takes it.
+
+    Also return the services that cannot be updated first, because they depend on their successor, swap directories with
+    it or change their mode. These are removed, and created again in their turn.
+    """
+    graph = {name: [needed.service for needed in spec.after] for name, spec in declared.items()}
+    recreated: list[str] = []
+    for old, new in dict.fromkeys((it.old_writer, it.new_writer) for it in handovers if it.old_writer in declared):
+        if new not in _find_dependencies(graph, [old]) and type(stored[old].mode) is type(declared[old].mode):
+            graph[new].append(old)
+        elif old not in recreated:
+            recreated.append(old)
+    return graph, recreated
+
+
 def _plan_service_steps(
-    declaration: StackDeclaration, inventory: Inventory, first_index: int, is_restoring: bool
+    declaration: StackDeclaration, graph: _Graph, inventory: Inventory, first_index: int, is_restoring: bool
 ) -> list[ReleaseStep]:
     """Return the steps for the declared services, in start order. `first_index` is the index of the first of them."""
     specs = {spec.name: spec for spec in declaration.services}
     stored = {service.spec.name: service for service in inventory.services}
-    order = [name for group in group_by_start_order(specs.values()) for name in group]
+    order = [name for group in sort_by_start_order(graph) for name in group]
     actions = {name: _choose_actions(specs[name], stored.get(name), inventory, is_restoring) for name in order}
     # A rollback exists to leave a broken state, so it waits for nothing but the updates that are already under way.
-    needed = set() if is_restoring else _find_dependencies(specs, [name for name in order if actions[name]])
+    needed = set() if is_restoring else _find_dependencies(graph, [name for name in order if actions[name]])
     for name in order:
         if not actions[name] and name in inventory.unfinished and (name in needed or is_updating(stored[name])):
             actions[name] = [(StepVerb.WAIT, "")]
     awaited = find_awaited_names(specs.values())
     jobs = {name for name in order if actions[name] and name in awaited and is_unscheduled_job(specs[name])}
-    early = jobs if is_restoring else jobs | _find_dependencies(specs, jobs)
+    early = jobs if is_restoring else jobs | _find_dependencies(graph, jobs)
 
     steps: list[ReleaseStep] = []
     gates: dict[str, set[int]] = {}
     """For each service, the steps that its dependents wait for: its own last step, or else those that it inherits."""
     for name in order:
-        gates[name] = {index for needed in specs[name].after for index in gates.get(needed.service, ())}
+        gates[name] = {index for needed in graph[name] for index in gates.get(needed, ())}
         stage = StepStage.JOBS if name in early else StepStage.SERVICES
         for verb, text in actions[name]:
             after = tuple(sorted(index for index in gates[name] if steps[index - first_index].stage is stage))
@@ -205,12 +230,12 @@ def _plan_service_steps(
     return steps
 
 
-def _find_dependencies(specs: Mapping[str, ServiceSpec], names: Iterable[str]) -> set[str]:
+def _find_dependencies(graph: _Graph, names: Iterable[str]) -> set[str]:
     """Return the declared services that these services depend on, directly or indirectly."""
     found: set[str] = set()
     pending = list(names)
     while pending:
-        new = {needed.service for needed in specs[pending.pop()].after if needed.service in specs} - found
+        new = {needed for needed in graph[pending.pop()] if needed in graph} - found
         found |= new
         pending += new
     return found
