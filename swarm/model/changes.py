@@ -52,6 +52,8 @@ class Kind(StrEnum):
     BACKUP_OPERATION = "backup-operation"
     AUDIT = "audit"
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
+    DATA_MOUNT = "data-mount"
+    """The data directories that slots have mounted, as their nodes report them."""
 
 
 @frozen(weakref_slot=False)

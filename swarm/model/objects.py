@@ -60,6 +60,7 @@ from swarm.model.states import (
 )
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume as Volume
 from swarm.model.volumes.local import VolumeMove as VolumeMove
 from swarm.model.volumes.local import VolumePrimary as VolumePrimary
@@ -478,4 +479,5 @@ StoreObject: TypeAlias = (
     | BackupRepository
     | Backup
     | BackupOperation
+    | DataMount
 )

@@ -39,6 +39,7 @@ MANAGERS_AUTHOR = "managers"
 EVENT_KINDS = frozenset(Kind) - {
     Kind.REVISION,
     Kind.FAILURE,
+    Kind.DATA_MOUNT,
     Kind.AUDIT,
     Kind.STACK,
     Kind.STACK_PART,

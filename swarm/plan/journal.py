@@ -31,6 +31,7 @@ from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_transaction_version
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 from swarm.plan.audit.records import find_audit_record
 from swarm.plan.cluster_events import (
     EVENT_KINDS,
@@ -222,7 +223,7 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
             return at
         case BackupOperation(created_at=created_at, started_at=started_at, finished_at=finished_at):
             return max(created_at, started_at, finished_at)
-        case AcmeAccount() | AcmeRateBucket() | BackupTarget() | BackupRepository() | Backup():
+        case AcmeAccount() | AcmeRateBucket() | BackupTarget() | BackupRepository() | Backup() | DataMount():
             return NEVER
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)

@@ -32,6 +32,7 @@ from swarm.model.failures import TaskFailure
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 
 FORMAT_VERSION = 1
 ENTRY_BYTES_MAX = 3 << 19
@@ -72,6 +73,7 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     BackupRepository,
     Backup,
     BackupOperation,
+    DataMount,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

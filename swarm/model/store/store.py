@@ -32,6 +32,7 @@ from swarm.model.store.task_changes import (
 )
 from swarm.model.store.validator import TransactionRefusedError, TransactionValidator, get_kind
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 
 __all__ = ["Store", "get_kind"]
 
@@ -161,6 +162,8 @@ class Store(StoreTables):
             self.networks.put(cast("Network | None", before), cast("Network | None", after))
         elif kind is Kind.VOLUME:
             self.volumes.put(cast("Volume | None", before), cast("Volume | None", after))
+        elif kind is Kind.DATA_MOUNT:
+            self.data_mounts.put(cast("DataMount | None", before), cast("DataMount | None", after))
         elif kind is Kind.DRIVER_VOLUME:
             self.volumes.of_drivers.put(cast("CsiVolume | None", before), cast("CsiVolume | None", after))
         elif kind is Kind.ALERT:

@@ -33,6 +33,7 @@ from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.backup_table import BACKUP_KINDS, BackupTable
 from swarm.model.store.certificate_table import CertificateTable
+from swarm.model.store.data_mount_table import DataMountTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.gpu_table import GpuVendorTable
 from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
@@ -48,6 +49,7 @@ from swarm.model.store.usage_totals import NO_USAGE, NodeTaskTotals, RevisionEnt
 from swarm.model.store.version_table import VersionTable
 from swarm.model.store.volume_table import VolumeTable
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 
 _copy_with_ids = make_copier(Task, "service_id", "node_id")
 
@@ -74,6 +76,7 @@ class StoreTables:
         "audit",
         "backups",
         "certificates",
+        "data_mounts",
         "failures",
         "files",
         "gpus",
@@ -93,6 +96,7 @@ class StoreTables:
         self.audit = AuditTable()
         self.backups = BackupTable()
         self.certificates = CertificateTable()
+        self.data_mounts = DataMountTable()
         self.failures = FailureTable()
         self.files = FileTable()
         self.networks = NetworkTable()
@@ -247,6 +251,8 @@ class StoreTables:
             return self._nodes.get(NodeId(id))
         if kind is Kind.CLUSTER:
             return self._cluster if self._cluster is not None and self._cluster.id == id else None
+        if kind is Kind.DATA_MOUNT:
+            return self.data_mounts.find(id)
         if kind is Kind.FAILURE:
             return self.failures.find(id)
         if kind is Kind.FILE:
@@ -465,6 +471,7 @@ class StoreTables:
         rows += [use.revision for lineage in self._lineages.values() for use in lineage.revisions]
         rows += self._tasks.values()
         rows += self.failures.all()
+        rows += self.data_mounts.all()
         rows += self.stacks.dump()
         rows += [*self.alerts.all(), *self.alerts.list_webhooks()]
         rows += [*self.certificates.list_accounts(), *self.certificates.list_buckets(), *self.certificates.all()]
@@ -504,6 +511,8 @@ class StoreTables:
                     self.networks.put(None, stored)
                 case Volume():
                     self.volumes.put(None, stored)
+                case DataMount():
+                    self.data_mounts.put(None, stored)
                 case CsiVolume():
                     self.volumes.of_drivers.put(None, stored)
                 case Stack():

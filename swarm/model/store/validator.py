@@ -62,6 +62,7 @@ from swarm.model.store.task_changes import (
     validate_task_update,
 )
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 
 T = TypeVar("T", bound=StoreObject)
 Transition: TypeAlias = "tuple[Kind, StoreObject | None, StoreObject | None]"
@@ -76,6 +77,7 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     ClusterFile: Kind.FILE,
     Network: Kind.NETWORK,
     Volume: Kind.VOLUME,
+    DataMount: Kind.DATA_MOUNT,
     CsiVolume: Kind.DRIVER_VOLUME,
     AuditPage: Kind.AUDIT,
     Stack: Kind.STACK,

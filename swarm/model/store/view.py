@@ -19,6 +19,7 @@ from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.backup_table import BackupTable
 from swarm.model.store.certificate_table import CertificateTable
+from swarm.model.store.data_mount_table import DataMountTable
 from swarm.model.store.failure_table import FailureTable
 from swarm.model.store.gpu_table import GpuVendorTable
 from swarm.model.store.image_table import ImagePlatformTable
@@ -67,6 +68,11 @@ class StoreView(Protocol):
     @property
     def certificates(self) -> CertificateTable:
         """The certificates of routed hosts, and the ACME accounts."""
+        ...
+
+    @property
+    def data_mounts(self) -> DataMountTable:
+        """The data directories that slots have mounted, as their nodes report them."""
         ...
 
     @property

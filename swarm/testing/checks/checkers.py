@@ -484,6 +484,7 @@ _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.NODE: lambda view, id: view.node(id),
     Kind.SERVICE: lambda view, id: view.service(id),
     Kind.REVISION: lambda view, id: view.revision(id.rpartition(".")[0], int(id.rpartition(".")[2])),
+    Kind.DATA_MOUNT: lambda view, id: view.data_mounts.find(id),
     Kind.FAILURE: lambda view, id: view.failures.find(id),
     Kind.FILE: lambda view, id: view.files.find(id),
     Kind.NETWORK: lambda view, id: view.networks.get_by_name(id),

@@ -1,0 +1,115 @@
+"""Defines the stored record of a data directory that a slot has mounted on a node. It outlives tasks and services.
+
+Each node keeps its own records (`plan/volumes/ledger.py`) and reports them, so the store's copy can lag, and has
+nothing about the nodes of earlier releases. The absence of a record therefore proves nothing.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from hashlib import sha256
+
+from attrs import frozen
+
+from swarm.model.features import Feature, class_since
+from swarm.model.ids import NEVER, Instant, NodeId, ServiceId, Slot, Version
+from swarm.model.union_tags import union_tag
+from swarm.model.volumes.contents import DirectoryContent
+
+RETENTION_DAYS = 30
+"""The days for which an unused anonymous volume with ordinary files is kept. A vacation is shorter."""
+SHORT_NAME_LENGTH = 12
+"""The number of characters of an anonymous volume's name that commands show, and that suffice to refer to it."""
+
+
+class DataMountKind(StrEnum):
+    """The ways in which a container mounts a data directory."""
+
+    NAMED = "named"
+    ANONYMOUS = "anonymous"
+    """A volume that the spec mounts without a name."""
+    IMAGE = "image"
+    """An anonymous volume that only the image declares."""
+    BIND = "bind"
+
+
+@union_tag("DataMount")
+@class_since(Feature.DATA_SAFETY)
+@frozen(weakref_slot=False)
+class DataMount:
+    """One slot's use of one directory on one node. It exists for as long as the directory and the node do."""
+
+    node_id: NodeId
+    kind: DataMountKind
+    source: str
+    """The volume's name in the engine, or the normalized host path of a bind mount."""
+    service_name: str
+    slot: Slot
+    """The slot, or 0 for a global service."""
+    target: str
+    """The normalized mount point."""
+    content: DirectoryContent = DirectoryContent.UNKNOWN
+    stack: str = ""
+    service_id: ServiceId = ServiceId("")
+    """The last service of this name that mounted the directory."""
+    is_in_use: bool = False
+    last_used_at: Instant = NEVER
+    """The start of the current use, or the end of the last one, by the node's clock."""
+    is_read_only: bool = False
+    subpath: str = ""
+    parent_volume: str = ""
+    """For an anonymous volume, the named volume whose mount contains its mount point, if any."""
+    is_disposable: bool = False
+    """Whether the mount has `volume-home=any`."""
+    is_shared: bool = False
+    """Whether the directory is on a network file system or belongs to a volume plugin, so other nodes may have it too."""
+    device: str = ""
+    """For a named volume with `o=bind`, the normalized host path."""
+    released_at: Instant = NEVER
+    """For an anonymous volume, the time since which no task's container refers to it, or `NEVER` while one does."""
+    version: Version = Version(0)
+
+    @property
+    def id(self) -> str:
+        key = self.node_id, self.source, self.subpath, self.service_name.casefold(), str(self.slot), self.target
+        return sha256("\0".join(key).encode(errors="replace")).hexdigest()[:32]
+
+    @property
+    def is_anonymous(self) -> bool:
+        return self.kind in (DataMountKind.ANONYMOUS, DataMountKind.IMAGE)
+
+    @property
+    def short_source(self) -> str:
+        """The source as messages show it and commands accept it."""
+        return self.source[:SHORT_NAME_LENGTH] if self.is_anonymous else self.source
+
+    @property
+    def has_data(self) -> bool:
+        """Whether the directory is not known to be empty."""
+        return self.content is not DirectoryContent.EMPTY
+
+    @property
+    def is_database(self) -> bool:
+        return self.content.is_database
+
+    @property
+    def is_essential(self) -> bool:
+        """Whether the directory holds a database, or data that its owner would expect to be in a named volume."""
+        return self.is_database or (self.has_data and bool(self.parent_volume))
+
+    @property
+    def can_expire(self) -> bool:
+        """Whether the node deletes the directory after `RETENTION_DAYS` without a container. A directory that cannot be
+        read may be a database, so it stays.
+        """
+        return self.is_anonymous and self.content is DirectoryContent.FILES and not self.is_essential
+
+    @property
+    def expires_at(self) -> Instant | None:
+        """The time at which the node deletes the directory, or None if no deletion is scheduled."""
+        return Instant(self.released_at + RETENTION_DAYS * 86_400) if self.can_expire and self.released_at else None
+
+    @property
+    def recency(self) -> tuple[bool, Instant]:
+        """A sort key that is highest for the directory that was used last."""
+        return self.is_in_use, self.last_used_at
