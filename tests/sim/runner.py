@@ -25,12 +25,13 @@ from attrs import define, field
 
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
+from tests.careless.simulated import CarelessStory
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm, select_volume_features
 
-GENERAL, VOLUMES = "general", "volumes"
+GENERAL, VOLUMES, CARELESS = "general", "volumes", "careless"
 """The kinds of random scenarios."""
 TWICE_ONE_IN = 20
 """One in this many seeds is run twice, and both runs must produce the same hash."""
@@ -70,6 +71,8 @@ class Setting:
             story = VolumeStorm(
                 self.managers, self.workers, self.minutes, features=select_volume_features(self.features, seed)
             )
+        if story is None and self.story == CARELESS:
+            story = CarelessStory(self.log)
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
@@ -91,6 +94,8 @@ class Setting:
 
     def replay(self, seed: str) -> str:
         """Return the command that replays a seed."""
+        if self.story == CARELESS:
+            return f"python -m tests.sim {shlex.quote(seed)} --story {CARELESS} --level {self.level} --log"
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
         if self.idle:

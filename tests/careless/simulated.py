@@ -1,0 +1,141 @@
+"""Runs the careless operator in the simulator: `python -m tests.sim --story careless`.
+
+The operator types real commands. Simulated engines store only named volumes, so the original database is always in one,
+and a server without one accepts no writes. All of the simulator's other checks apply as well.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+
+import trio
+from attrs import frozen
+
+from swarm.executors.base import Workload
+from swarm.model.one_off import OneOffSpec
+from swarm.model.states import MountType
+from swarm.ports.entropy import SeededEntropy
+from swarm.runtime.errors import SwarmError
+from swarm.testing.checks.volumes import VolumeWriter
+from swarm.testing.faults import FAULTS, pick_manager
+from swarm.testing.sim.images import EngineHooks, make_sharing_executors
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.tasks import SimulatedTask, TaskScript
+from swarm.testing.volumes import SimVolumes
+from swarm.testing.world import World
+from swarm.wire.messages.exec import RunExec
+from tests.careless.databases import POSTGRES, TAGS
+from tests.careless.ledger import Ledger
+from tests.careless.sequence import CarelessOperator, Output, draw_first_file
+from tests.careless.stack_file import CRASH, Storage, list_server_commands
+from tests.sim.command_line import CommandLine
+from tests.sim.exec_client import get_keyboard
+
+DISTURBANCES = ("crash", "power", "restart", "kill-tasks")
+STARTUP_S = 1.0
+"""Seconds that a server needs before it accepts writes."""
+WRITE_INTERVAL_S = 0.25
+
+
+@frozen
+class CarelessStory:
+    """The scenario of one seed. A seed that ends in 0 has three managers, and the others have one."""
+
+    log: bool = False
+
+    async def __call__(self, world: World) -> None:
+        ledger, shell = Ledger(), CommandLine(world)
+        cluster = SimulatedCluster(world, shell, ledger)
+        await world.boot(managers=3 if world.seed.endswith("0") else 1, workers=1)
+        first = draw_first_file(world.seed, [POSTGRES], [Storage.NAMED])
+        log = partial(print, file=sys.stderr) if self.log else lambda text: None
+        operator = CarelessOperator(world.seed, first, cluster, ledger, log)
+        await shell.host(operator.run)
+        world.faults.update(operator.mistakes)
+        for violation in ledger.violations:
+            world.checkers.fail(violation)
+
+
+def _get_command(workload: Workload) -> tuple[str, ...]:
+    runtime = workload.spec.task.runtime
+    return (workload.one_off and workload.one_off.command) or runtime.args
+
+
+class SimulatedCluster:
+    """A `sequence.Cluster` in a simulated world. Create it before the world boots."""
+
+    def __init__(self, world: World, shell: CommandLine, ledger: Ledger) -> None:
+        self._world = world
+        self._shell = shell
+        self._ledger = ledger
+        self._stop_s = Random(f"stop {world.seed}").choice((0.1, 1.0, 8.0))
+        hooks = EngineHooks()
+        world.executors = make_sharing_executors(world, hooks)
+        self._volumes = SimVolumes(world, hooks, SeededEntropy(f"volumes {world.seed}"))
+        world.on_machine = self._volumes.attach_disk
+        world.script = self._make_script
+        hooks.on_start.append(self._connect_client)
+
+    def run_command(self, arguments: Sequence[str], stdin: str = "") -> Output:
+        return Output(*self._shell.run(arguments, stdin))
+
+    def run_one_off(self, service: str, command: Sequence[str], seconds: float) -> Output:
+        return self._shell.call(self._run_one_off, service, tuple(command), seconds)
+
+    def disturb(self, draw: Random) -> str:
+        name = draw.choice(DISTURBANCES)
+        self._shell.call(FAULTS[name], self._world)
+        for node in self._world.nodes.values():
+            self._shell.call(node.ready.wait)
+        return name
+
+    def is_on_disk(self, row: str) -> bool:
+        disks = self._volumes.rules.disks
+        return any(int(row) in tree.flushed for disk in disks for tree in disk.iter_complete_directories())
+
+    def sleep(self, seconds: float) -> None:
+        self._shell.call(trio.sleep, seconds)
+
+    async def _run_one_off(self, service: str, command: tuple[str, ...], seconds: float) -> Output:
+        """Send the request of `swarm run`. The command itself installs signal handlers, which a thread cannot do."""
+        get_keyboard(self._world)
+        request = RunExec(service, OneOffSpec(command), self._world.entropy.new())
+        items = []
+        try:
+            with trio.move_on_after(seconds):
+                async with self._world.stream(pick_manager(self._world), request, to="exec") as output:
+                    async for item in output:
+                        items += [f"{item}\n"]
+        except SwarmError as error:
+            return Output(1, f"error: {error.text}\n")
+        return Output(0, "".join(items))
+
+    def _make_script(self, workload: Workload) -> TaskScript:
+        if not workload.spec.task.runtime.image.endswith(TAGS):
+            return TaskScript(prepare_s=0.5, prepare_error="no such image")
+        if _get_command(workload) == CRASH:
+            return TaskScript(prepare_s=0.05, start_s=0.05, runs_s=0.1, exit_code=1)
+        return TaskScript(prepare_s=0.05, start_s=0.05, stop_s=self._stop_s)
+
+    def _connect_client(self, machine: SimMachine, task: SimulatedTask) -> None:
+        mounts = task.workload.spec.task.runtime.mounts
+        has_volume = any(mount.type is MountType.VOLUME and mount.target == POSTGRES.directory for mount in mounts)
+        if has_volume and _get_command(task.workload) in list_server_commands(POSTGRES):
+            for writer in self._volumes.rules.list_writers():
+                if writer.task is task:
+                    self._world.start_soon(self._keep_writing, writer)
+
+    async def _keep_writing(self, writer: VolumeWriter) -> None:
+        def write() -> str:
+            self._volumes.rules.write(writer)
+            return str(max(writer.tree.writes))
+
+        await trio.sleep(STARTUP_S)
+        server = f"{writer.task.workload.name} on {writer.disk.host}"
+        session = self._ledger.open_session(server, lambda: list(map(str, writer.tree.writes)))
+        while writer.task.is_running:
+            self._ledger.record_write(session, write)
+            await trio.sleep(WRITE_INTERVAL_S)
