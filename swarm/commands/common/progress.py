@@ -329,22 +329,28 @@ def format_service_progress(name: str, progress: ServiceProgress, is_removal: bo
 
 
 def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:
-    """Wait until the node has no tasks and no migrating volumes, then warn about any data that remains on it."""
+    """Wait until the node's tasks and volumes have left and the replacements run, then warn about any data that remains on it."""
     name = node.description.hostname or node.id
     display = ProgressDisplay(wait.quiet)
     last: DrainProgress | None = None
     try:
         for last in iter_progress(context, WatchDrain(node.id), wait, display):
             blocked = "".join(f", {text}" for text in last.blocked[:2])
-            status = "drained" if last.converged else f"{_format_remaining_count(last)} still here"
+            status = "drained" if last.converged else _describe_remaining(last, "still here")
             display.show(f"{name}: {status}{blocked}")
             if last.converged:
                 break
     except TimeoutError:
         display.end()
-        remaining = _format_remaining_count(last) if last is not None else "all tasks"
+        causes = (
+            ["all tasks still on the node"]
+            if last is None
+            else [_describe_remaining(last, "still on the node"), *last.blocked]
+        )
         exit_with_error(
-            f"{name} not drained after {wait.timeout_s:g} s: {remaining} still on the node", ExitCode.NOT_CONVERGED
+            f"{name} not drained after {wait.timeout_s:g} s: {', '.join(causes)}",
+            ExitCode.NOT_CONVERGED,
+            f"the drain continues; `swarm node activate {name}` ends it, and --stop-pinned stops tasks that cannot move",
         )
     except KeyboardInterrupt:
         display.end()
@@ -356,12 +362,12 @@ def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:
         output.warn(last.left_behind)
 
 
-def _format_remaining_count(progress: DrainProgress) -> str:
-    return (
-        output.format_task_count(progress.remaining)
-        if progress.remaining
-        else output.format_count(progress.migrating, "volume")
-    )
+def _describe_remaining(progress: DrainProgress, where: str) -> str:
+    if progress.remaining:
+        return f"{output.format_task_count(progress.remaining)} {where}"
+    if progress.migrating:
+        return f"{output.format_count(progress.migrating, 'volume')} {where}"
+    return "waiting for the replacements"
 
 
 def exit_after_interrupt(continuing_message: str, follow_hint: str) -> NoReturn:

@@ -3,28 +3,53 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
 
-from swarm.model.ids import NodeId
-from swarm.model.objects import Node, Task
+from swarm.model.ids import NodeId, ServiceId, Slot
+from swarm.model.objects import Node, Task, Volume
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.volumes.left_behind import list_drain_warnings
-from swarm.plan.volumes.migration import find_drain_moves
+from swarm.plan.volumes.migration import check_move_source, find_colocated_volumes, find_drain_moves
+from swarm.plan.volumes.placement import has_task_ever_run, list_slot_volumes
+from swarm.plan.volumes.targets import MoveTargets
 
 BLOCKED_REASONS_MAX = 5
 """The maximum number of distinct reasons to report. More would not fit on a screen."""
-_UNSCHEDULABLE_REPLACEMENT_MESSAGE = "cannot be placed elsewhere"
 _DEFERRED_STOP_MESSAGE = "the node is down, and will stop its old tasks when it comes back"
+_EVICTION_REASONS = (ReasonCode.NODE_DRAINED, ReasonCode.CONSTRAINT)
+"""The reasons with which a drain and a volume move stop a task."""
+
+ServiceSlot: TypeAlias = tuple[ServiceId, Slot]
 
 
-def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
-    """Return the tasks and volumes that remain on a draining node, and why they remain.
+def find_interrupted_slots(view: StoreView, node_id: NodeId, known: Iterable[ServiceSlot] = ()) -> list[ServiceSlot]:
+    """Return the slots whose running task was stopped in order to leave the node, and that do not run again yet.
 
-    A drain has converged when no task and no migrating volume remains. A DOWN node cannot confirm that a task has
-    stopped. Tasks that such a node was asked to stop are not counted, because their replacements already run elsewhere.
+    `known` is an earlier result. It is needed because failing replacements push the stopped task out of the history.
+    """
+    slots = set(known)
+    for task in view.tasks_of_node(node_id):
+        is_replica = task.slot and task.job_iteration is None and not task.one_off
+        if is_replica and not task.is_live and any(map(task.has_reason, _EVICTION_REASONS)):
+            slot = task.service_id, task.slot
+            if next(filter(has_task_ever_run, reversed(_list_slot_tasks(view, slot))), None) == task:
+                slots.add(slot)
+    return sorted(slot for slot in slots if not any(task.is_up for task in _list_slot_tasks(view, slot)))
+
+
+def compute_drain_progress(
+    view: StoreView, node_id: NodeId, interrupted: Iterable[ServiceSlot] | None = None
+) -> DrainProgress:
+    """Return what a drain still waits for. `interrupted` is the result of `find_interrupted_slots`.
+
+    A drain has converged when no task and no migrating volume remains, and the replacements run. A DOWN node cannot
+    confirm that a task has stopped. Tasks that such a node was asked to stop are not counted, because their
+    replacements already run elsewhere.
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN
@@ -40,18 +65,21 @@ def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
                 left_behind=list_drain_warnings(view, node_id),
             )
         remaining = live
-    waits = Counter(
-        _describe_unplaced_replacement(view, task) or task.reason.text
-        for task in remaining
-        if task.reason is not None and task.reason.code is ReasonCode.WAITING
-    )
-    texts = [f"{count} {text}" if _UNSCHEDULABLE_REPLACEMENT_MESSAGE in text else text for text, count in waits.items()]
     migrations = (
         [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not remaining)
     )
-    texts += migrations or (_describe_failed_moves(view, node_id) if remaining else [])
-    if not remaining and not migrations:
-        return DrainProgress(node_id, 0, converged=True, left_behind=list_drain_warnings(view, node_id))
+    slots = find_interrupted_slots(view, node_id) if interrupted is None else list(interrupted)
+    awaited = [slot for slot in slots if _is_replacement_awaited(view, node, slot)]
+    if not remaining and not migrations and not awaited:
+        warnings = (*_describe_abandoned_slots(view, slots), *list_drain_warnings(view, node_id))
+        return DrainProgress(node_id, 0, converged=True, left_behind=warnings)
+    waits = {slot: _explain_replacement(view, slot) for slot in awaited}
+    causes = [(task.service_id, _explain_remaining_task(view, task)) for task in remaining]
+    for task in remaining:
+        waits.pop((task.service_id, task.slot), None)
+    counts = Counter([*causes, *((id, text) for (id, _), text in waits.items())])
+    texts = [f"{count} of {_format_service_name(view, id)} {text}" for (id, text), count in counts.items() if text]
+    texts = (migrations or (_describe_failed_moves(view, node_id) if remaining else [])) + texts
     if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
         texts.insert(0, "the node is not responding")
     return DrainProgress(node_id, len(remaining), False, tuple(texts)[:BLOCKED_REASONS_MAX], len(migrations))
@@ -89,13 +117,103 @@ def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:
     ]
 
 
-def _describe_unplaced_replacement(view: StoreView, task: Task) -> str:
-    """Explain why the task's replacement has no node yet. Return an empty string if it has one or there is no replacement."""
-    for other in () if task.one_off else view.slots_of_service(task.service_id).get(task.slot, ()):
-        if not other.node_id and other.desired <= TaskState.RUNNING and other.status.error:
-            service = view.service(task.service_id)
-            return (
-                f"of {service.spec.name if service else task.service_id} {_UNSCHEDULABLE_REPLACEMENT_MESSAGE}: "
-                f"{other.status.error}"
-            )
+def _list_slot_tasks(view: StoreView, slot: ServiceSlot) -> list[Task]:
+    """Return the slot's tasks, oldest first."""
+    return list(view.slots_of_service(slot[0]).get(slot[1], ()))
+
+
+def _find_replacement(view: StoreView, slot: ServiceSlot) -> Task | None:
+    return next((task for task in reversed(_list_slot_tasks(view, slot)) if task.is_live and not task.is_up), None)
+
+
+def _list_tracked_volumes(view: StoreView, task: Task) -> list[Volume]:
+    spec = view.spec_of(task)
+    mounted = [] if spec is None else list_slot_volumes(spec, task.service_id, task.slot)
+    return [volume for it in mounted if (volume := view.volumes.get_by_name(it.name)) is not None and volume.homes]
+
+
+def _is_replacement_awaited(view: StoreView, node: Node | None, slot: ServiceSlot) -> bool:
+    """Return False if the slot has no replacement, or if `--stop-pinned` lets it wait for the node's activation."""
+    task = _find_replacement(view, slot)
+    if task is None or node is None:
+        return False
+    if not node.spec.stops_stuck or task.node_id or not task.status.error:
+        return True
+    return any(node.id not in volume.nodes for volume in _list_tracked_volumes(view, task))
+
+
+def _describe_abandoned_slots(view: StoreView, slots: Iterable[ServiceSlot]) -> Iterator[str]:
+    """Yield a warning for each slot whose replacement has failed and may not be restarted."""
+    for slot in slots:
+        for task in _list_slot_tasks(view, slot)[-1:]:
+            if task.reason is not None and task.reason.code is ReasonCode.NOT_RESTARTED:
+                yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: its replacement {task.reason.text}"
+
+
+def _explain_remaining_task(view: StoreView, task: Task) -> str:
+    """Say why a task is still on the node. Return an empty string if the line of a moving volume says it."""
+    if not task.is_live:
+        return "stopping"
+    is_replica = task.slot and task.job_iteration is None and not task.one_off
+    volumes = [volume for volume in _list_tracked_volumes(view, task) if volume.nodes == [task.node_id]]
+    if is_replica and volumes:
+        return "" if any(volume.move for volume in volumes) else _explain_unmoved_volume(view, volumes[0])
+    slot = task.service_id, task.slot
+    if is_replica and _find_replacement(view, slot) not in (None, task):
+        return _explain_external_volume(view, task) or _explain_replacement(view, slot)
+    if task.reason is not None and task.reason.code is ReasonCode.WAITING:
+        return f"waiting: {task.reason.text}"
+    return "about to leave"
+
+
+def _explain_external_volume(view: StoreView, task: Task) -> str:
+    """Name an untracked external volume of a task whose replacement cannot start. Otherwise return an empty string.
+
+    The drain does not adopt such a volume by itself, because each node may have its own volume of that name.
+    """
+    spec, tasks = view.spec_of(task), _list_slot_tasks(view, (task.service_id, task.slot))
+    errors = [it.status.error for it in tasks[tasks.index(task) + 1 :]]
+    tracked = {volume.name for volume in _list_tracked_volumes(view, task)}
+    for volume in [] if spec is None else list_slot_volumes(spec, task.service_id, task.slot):
+        if volume.is_external and volume.name not in tracked and any(volume.name in error for error in errors):
+            command = f"swarm volume create {volume.name} --home {format_node_name(view, task.node_id)}"
+            return f"cannot leave without external volume {volume.name}: run `{command}`, and the drain moves it"
     return ""
+
+
+def _explain_unmoved_volume(view: StoreView, volume: Volume) -> str:
+    group = find_colocated_volumes(view, volume)
+    obstacle = next(filter(None, (check_move_source(view, member) for member in group)), "")
+    if not obstacle:
+        targets = MoveTargets(view)
+        if targets.choose(group) is not None:
+            return f"waiting for volume {volume.name} to move"
+        other = next((node.id for node in view.nodes() if node.id not in volume.nodes), None)
+        obstacle = f"no other node can receive volume {volume.name}"
+        obstacle += f" ({targets.check(group, other)})" if other else ""
+    return f"cannot be placed elsewhere: {obstacle}"
+
+
+def _explain_replacement(view: StoreView, slot: ServiceSlot) -> str:
+    """Say why the slot's replacement does not run yet. Return an empty string if the line of a moving volume says it."""
+    task = _find_replacement(view, slot)
+    assert task is not None, "the slot must have a replacement"
+    volumes = _list_tracked_volumes(view, task)
+    if any(volume.move for volume in volumes):
+        return ""
+    # The error of an earlier attempt counts too, or the reason would disappear during each restart delay.
+    for attempt in reversed(_list_slot_tasks(view, slot)[-2:]):
+        if attempt.status.state in (TaskState.FAILED, TaskState.REJECTED) and attempt.node_id:
+            return f"cannot start on {format_node_name(view, attempt.node_id)}: {attempt.status.error}"
+    if task.node_id:
+        wait = task.status.error or (task.waits_for and f"waiting for {task.waits_for}")
+        return f"starting on {format_node_name(view, task.node_id)}" + (f" ({wait})" if wait else "")
+    # A move ends with a promotion. Until that is done, the scheduler's error only describes the move.
+    if not task.status.error or any(primary.promotion for volume in volumes for primary in volume.homes):
+        return "waiting for a node"
+    return f"cannot be placed elsewhere: {task.status.error}"
+
+
+def _format_service_name(view: StoreView, id: ServiceId) -> str:
+    service = view.service(id)
+    return id if service is None else service.spec.name

@@ -112,6 +112,7 @@ class Orchestrator(ABC):
         return (
             before.status.state is not after.status.state
             or before.spec.availability is not after.spec.availability
+            or before.spec.stops_stuck != after.spec.stops_stuck
             # An update may be waiting for a pull by an executor that has stopped responding.
             or before.description.executors != after.description.executors
         )

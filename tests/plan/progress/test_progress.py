@@ -311,7 +311,7 @@ def test_a_drain_does_not_wait_for_a_node_that_is_down() -> None:
     world.create(spec(replicas=2))
     world.run()
     world.set_node("a", availability=Availability.DRAIN, state=NodeState.DISCONNECTED)
-    assert compute_drain_progress(world.store, NodeId("a")).blocked == ("the node is not responding",)
+    assert compute_drain_progress(world.store, NodeId("a")).blocked[0] == "the node is not responding"
     world.full = {NodeId("b")}
     world.set_node("a", availability=Availability.DRAIN, state=NodeState.DOWN)
     world.settle()

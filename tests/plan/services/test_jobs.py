@@ -197,7 +197,7 @@ def test_drain_waits_for_a_running_job(mode: ServiceMode, fields: dict[str, Rest
     assert not list_remaining_changes(world)
     progress = compute_drain_progress(world.store, NodeId("a"))
     assert not progress.converged
-    assert progress.blocked == ("node a is being drained; job web runs to completion first",)
+    assert progress.blocked == ("1 of web waiting: node a is being drained; job web runs to completion first",)
     world.report(task.id, TaskState.COMPLETE)
     world.run()
     assert compute_drain_progress(world.store, NodeId("a")).converged

@@ -17,7 +17,7 @@ from swarm.model.events import Event
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node, Revision, Service, Task
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.progress.drain import ServiceSlot, compute_drain_progress, find_interrupted_slots
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
@@ -84,6 +84,7 @@ async def follow_service(
 
 async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainProgress]) -> None:
     """Stream a node drain's progress whenever it changes, until the drain is complete."""
+    interrupted: list[ServiceSlot] = []
 
     def is_relevant(event: Event) -> bool:
         obj = event.object
@@ -92,8 +93,10 @@ async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainPro
         return event.kind in (Kind.TASK, Kind.VOLUME)
 
     async def describe(view: StoreView) -> DrainProgress:
-        node = view.node(id)
-        return compute_drain_progress(view, id) if node is not None else DrainProgress(id, remaining=0, converged=True)
+        if view.node(id) is None:
+            return DrainProgress(id, remaining=0, converged=True)
+        interrupted[:] = find_interrupted_slots(view, id, interrupted)
+        return compute_drain_progress(view, id, interrupted)
 
     await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.converged)
 
