@@ -40,6 +40,19 @@ class PrefetchResult:
     """The reason why the pull failed or is delayed."""
 
 
+@frozen(weakref_slot=False)
+class VolumeImage:
+    """An image that a node needs because a volume moves there or has a replica there.
+
+    Such a node may have no task, so this request travels with the node's volume requests, and is not stored.
+    """
+
+    image: str
+    registry_auth: str = field(default="", repr=False)
+    required_by: str = ""
+    """The volume whose move waits for the image. Empty if nothing waits."""
+
+
 def make_update_prefetch_id(revision: int, created_at: float) -> str:
     """Return the ID of the requests that an update to this revision makes.
 

@@ -18,9 +18,9 @@ from tests.sim.runner import VOLUMES, Setting
 from tests.sim.scenario_helpers import change_node
 
 
-async def start_database(world: World, *, at_most_one: bool = False) -> SimVolumes:
+async def start_database(world: World, *, at_most_one: bool = False, hooks: EngineHooks | None = None) -> SimVolumes:
     """Boot a cluster, and run a service with the volume `data` on one of its workers."""
-    hooks = EngineHooks()
+    hooks = hooks or EngineHooks()
     world.executors = make_sharing_executors(world, hooks)
     volumes = SimVolumes(world, hooks, SeededEntropy(world.seed))
     world.on_machine = volumes.attach_disk

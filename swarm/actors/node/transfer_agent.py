@@ -15,11 +15,12 @@ from swarm.actors.backups.node_jobs import NodeBackupJobs
 from swarm.actors.context import NodeContext
 from swarm.actors.images.messages import CompleteLocalUpload, OpenLocalUpload, WriteLocalUpload
 from swarm.actors.images.node_images import NodeImages
+from swarm.actors.volumes.image_keeper import VolumeImageKeeper
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.actors.volumes.node_archives import NodeArchives
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
-from swarm.executors.capabilities import SharesImages
+from swarm.executors.capabilities import PrefetchesImages, SharesImages
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.runtime.actor import Actor, handles
@@ -136,4 +137,5 @@ def prepare_transfer_agent(
         managers, JobTools(node.file.hostname, node.clock, node.state, images, directories, get_restic)
     )
     archives = NodeArchives(images, directories, node.file.hostname)
-    return partial(TransferAgent, images, NodeVolumes(images, managers, directories), backups, archives)
+    keeper = VolumeImageKeeper(executor) if isinstance(executor, PrefetchesImages) else None
+    return partial(TransferAgent, images, NodeVolumes(images, managers, directories, keeper), backups, archives)

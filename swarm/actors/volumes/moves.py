@@ -76,7 +76,8 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
     def _send_requests(self, view: StoreView) -> None:
         self._requests, self._requests_version = build_requests_by_node(view), view.version
-        self._has_requests = bool(self._requests)
+        # The images of replicas are listed permanently, and can wait for the next heartbeat.
+        self._has_requests = any(it != api.VolumeRequests(images=it.images) for it in self._requests.values())
         self._wants_reports = self._wants_reports or view.versions.supports(Feature.VOLUME_GENERATIONS)
         self._send_requests_to(list(self._followers))
 

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.prefetch import VolumeImage
 from swarm.model.states import VolumeMovePhase
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationRound, VolumeFailover
@@ -21,6 +22,7 @@ from swarm.plan.networks.directory import get_node_address
 from swarm.plan.volumes.admission import is_promotion_due
 from swarm.plan.volumes.directories import find_conflicts, find_directory, writes_markers
 from swarm.plan.volumes.failover import find_returned_nodes, format_utc_date
+from swarm.plan.volumes.images import list_volume_images
 from swarm.plan.volumes.pruning import find_prune_obstacle
 from swarm.plan.volumes.readiness import is_awaiting_first_use
 from swarm.wire.addresses import join_address
@@ -35,6 +37,7 @@ VolumeRequest: TypeAlias = (
     | api.SupersedeRequest
     | api.PromotionRequest
     | api.DirectoryDeletionRequest
+    | VolumeImage
     | str
 )
 """A request to a node about one of its volumes. A string is the name of a volume that the node must measure."""
@@ -46,7 +49,11 @@ def build_requests_by_node(view: StoreView) -> dict[NodeId, api.VolumeRequests]:
     rounds: defaultdict[ReplicationRound, list[Volume]] = defaultdict(list)
     failovers: defaultdict[VolumeFailover, list[Volume]] = defaultdict(list)
     for volume in view.volumes.all():
-        for node_id, order in (*_build_marker_requests(view, volume), *_build_move_requests(view, volume)):
+        for node_id, order in (
+            *_build_marker_requests(view, volume),
+            *_build_move_requests(view, volume),
+            *list_volume_images(view, volume),
+        ):
             requests_by_node[node_id].append(order)
         if volume.copies.round is not None:
             rounds[evolve(volume.copies.round, error="")].append(volume)
@@ -139,6 +146,7 @@ def _group_by_type(requests: Sequence[VolumeRequest]) -> api.VolumeRequests:
         promotions=select_requests(api.PromotionRequest),
         deletions=select_requests(api.DirectoryDeletionRequest),
         measured=select_requests(str),
+        images=tuple(dict.fromkeys(select_requests(VolumeImage))),
     )
 
 

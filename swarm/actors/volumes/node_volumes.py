@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 import trio
 
 from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.volumes.image_keeper import VolumeImageKeeper
 from swarm.actors.volumes.node_directories import LEADER_ACTOR_NAME, REQUEST_TIMEOUT_S, NodeDirectories
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.states import VolumeMovePhase
@@ -57,6 +58,8 @@ ABORTED_ROUND_DELAY_S = 600.0
 """Seconds to wait before retrying an aborted replication round. The retry happens only if the leader runs an earlier
 release, because newer leaders withdraw the request before this delay ends.
 """
+COPY_STALE_AFTER_S = 2.0
+"""Seconds that a move may wait for its images before it copies the data again, which keeps the final pass short."""
 
 VolumeTransferRequest: TypeAlias = (
     VolumeMoveRequest | ReplicationRequest | ReplicaFailoverRequest | VolumeQuarantineRequest
@@ -76,7 +79,11 @@ class NodeVolumes:
     """The component that runs each of this node's volume requests until it is done or the leader withdraws it."""
 
     def __init__(
-        self, transfers: TransferProcessClient, managers: ManagerPool, directories: NodeDirectories | None = None
+        self,
+        transfers: TransferProcessClient,
+        managers: ManagerPool,
+        directories: NodeDirectories | None = None,
+        images: VolumeImageKeeper | None = None,
     ) -> None:
         """Initialize the component. If `directories` is None, the node behaves like one running an earlier release: it
         reports no directories and writes no markers.
@@ -84,6 +91,7 @@ class NodeVolumes:
         self._transfers = transfers
         self._managers = managers
         self._directories = directories
+        self._images = images
         self._work: dict[VolumeTransferRequest | VolumeMarkerRequest, trio.CancelScope] = {}
         self._arrivals: tuple[IncomingVolume, ...] = ()
 
@@ -91,6 +99,8 @@ class NodeVolumes:
         """Subscribe to the leader's volume requests and carry them out until canceled."""
         self._work.clear()  # after a crash of the transfer agent, its jobs no longer exist
         async with trio.open_nursery() as nursery:
+            if self._images is not None:
+                self._images.update((), nursery)
 
             def handle_tasks(requests: VolumeRequests) -> None:
                 self._sync_requests(requests, nursery)
@@ -126,6 +136,8 @@ class NodeVolumes:
         if self._directories is not None:
             self._directories.update_settings(requests)
             tasks += (*requests.supersessions, *requests.promotions, *requests.deletions)
+        if self._images is not None:
+            self._images.update(requests.images, nursery)
         # Each list from the leader is complete, so a request that is missing from it has been withdrawn.
         for task in [task for task in self._work if task not in tasks]:
             self._work.pop(task).cancel()
@@ -201,10 +213,13 @@ class NodeVolumes:
     async def _run_transfer_request(self, volume_request: VolumeTransferRequest) -> None:
         """Retry a transfer request until it has succeeded and the leader has been notified."""
         label, request = _build_transfer_request(volume_request)
-        failures, reported = 0, ""
+        failures, reported, has_waited = 0, "", False
         while True:
             result = await self._attempt_transfer(request)
             error, kind = _unpack_failure(result)
+            if not error and await self._wait_for_images(volume_request) > COPY_STALE_AFTER_S and not has_waited:
+                has_waited, reported = True, ""
+                continue
             is_given_up = kind is FailureKind.PAUSE_TOO_LONG
             snapshot_time = trio.current_time() - (
                 result.age_s if isinstance(result, transfer.ReplicaReceived) else 0.0
@@ -227,6 +242,25 @@ class NodeVolumes:
                 reported = error
             failures += 1
             await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
+
+    async def _wait_for_images(self, request: VolumeTransferRequest) -> float:
+        """If the request is a move's first step, wait until its images are here. Return the seconds waited.
+
+        The leader stops the tasks once this step is reported as done, so a failed pull is reported as the step's error.
+        """
+        if self._images is None or not (
+            isinstance(request, VolumeMoveRequest) and request.step is VolumeMovePhase.COPYING
+        ):
+            return 0.0
+        started_at, failures, reported = trio.current_time(), 0, ""
+        while error := await self._images.pull_required(request.volume):
+            text = f"the tasks keep running until the target has their image: {error}"
+            report = ReportMoveStepDone(request.volume, request.ticket, request.step, text)
+            if error != reported and await self._report_result(report, is_error=True):
+                reported = error
+            failures += 1
+            await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
+        return trio.current_time() - started_at
 
     async def _attempt_transfer(self, request: TransferRequest[R]) -> R | Failure:
         """Run a transfer request and return its result, after retrying transient errors that should clear within seconds."""

@@ -1,7 +1,7 @@
 """Stores the cluster's registry credentials, each as a secret whose name starts with `registry.`. Pure.
 
 Credentials are therefore encrypted, versioned and backed up like any other secret. A node receives them only for
-registries from which one of its own tasks pulls its image.
+registries from which one of its own tasks pulls its image, or from which it pulls one for a volume that it may take over.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from swarm.model.objects import ClusterFile
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import FileKind, Role
 from swarm.model.store.view import StoreView
+from swarm.plan.volumes.images import list_volume_images
 
 REGISTRY_SECRET_PREFIX = "registry."
 REGISTRY_HOST_LABEL = "swarm.registry"
@@ -82,7 +83,11 @@ def may_read_registry_login(view: StoreView, node_id: NodeId, host: str) -> bool
     runtimes = [spec.task.runtime for task in tasks if (spec := view.spec_of(task)) is not None]
     images = [runtime.image for runtime in runtimes if isinstance(runtime, ContainerSpec)]
     images += [task.prefetch.image for task in tasks if task.prefetch is not None and task.is_live]
-    return any(get_registry_host(image) == host for image in images)
+    return any(get_registry_host(image) == host for image in images) or any(
+        id == node_id and get_registry_host(wanted.image) == host
+        for volume in view.volumes.all()
+        for id, wanted in list_volume_images(view, volume)
+    )
 
 
 def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:

@@ -4,7 +4,8 @@
                             |          |
                             +----------+-- an error or the deadline: aborted, and the tasks restart at the source
 
-The data is copied while tasks use it. Then the tasks stop, the final pass copies what has changed, the source is marked
+The data is copied while tasks use it, and the target pulls their images (`images.py`).
+Then the tasks stop, the final pass copies what has changed, the source is marked
 superseded, and one transaction makes the target the primary node. Volumes that are used together take the steps together, so
 their tasks stop once, and either all of them arrive or none does.
 """
@@ -31,6 +32,7 @@ from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_consumer_services, find_volume_group
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import find_directory, writes_markers
+from swarm.plan.volumes.images import iter_successor_specs
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
 from swarm.plan.volumes.targets import MoveTargets, can_transfer_volumes_now
 
@@ -131,15 +133,40 @@ def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPla
     if any(move.step is VolumeMovePhase.COPIED for move in moves):
         if moves[0].is_drain and any(_is_running_job(view, task) for task in writers):
             return MoveStepPlan()  # a drain lets jobs finish
+        if (held := _hold_for_target(view, group, moves[0], now)) is not None:
+            return held
         deadline = _compute_deadline(view, moves[0], writers, now)
         waiting = [member for member in group if member.move is not None and member.move.step is VolumeMovePhase.COPIED]
         return MoveStepPlan(
             tuple(
-                [Update(_update_move(member, step=VolumeMovePhase.STOPPING, deadline=deadline)) for member in waiting]
+                [
+                    Update(_update_move(member, step=VolumeMovePhase.STOPPING, deadline=deadline, error=""))
+                    for member in waiting
+                ]
             )
         )
     deadline_at = min((move.deadline for move in moves if move.deadline), default=None)
     return MoveStepPlan(_stop_writers_or_start_final_copy(view, group, writers), deadline_at)
+
+
+def _hold_for_target(view: StoreView, group: Sequence[Volume], move: VolumeMove, now: Instant) -> MoveStepPlan | None:
+    """Return the step to take instead of stopping healthy tasks that could not start on the target, or None if they could.
+
+    The target was suitable when the move began, but the copy may have taken hours, and may have filled its disk.
+    """
+    if not any(spec for member in group for spec in iter_successor_specs(view, member)):
+        return None
+    if not can_transfer_volumes_now(view.node(move.target)):
+        error = (
+            f"the tasks keep running until {format_node_name(view, move.target)} accepts tasks again: its disk is full, "
+            "or the node or its Docker Engine does not respond"
+        )
+        return MoveStepPlan(
+            tuple([Update(_update_move(it, error=error)) for it in group if it.move and it.move.error != error])
+        )
+    if error := MoveTargets(view, rechecked=group).check(group, move.target):
+        return MoveStepPlan(tuple([Update(_abort_move(member, error, now)) for member in group]))
+    return None
 
 
 def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Transaction:

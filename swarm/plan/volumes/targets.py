@@ -13,8 +13,8 @@ from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.scheduler.capacity import NodeCapacity
-from swarm.plan.scheduler.filters import describe_filter_failure, list_failed_filters
-from swarm.plan.scheduler.requirements import build_placement_demand
+from swarm.plan.scheduler.filters import describe_filter_failure, find_static_failure, list_failed_filters
+from swarm.plan.scheduler.requirements import build_placement_demand, build_requirements
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_desired_consumers
 
@@ -29,10 +29,17 @@ def can_transfer_volumes_now(node: Node | None) -> bool:
     return node is not None and node.status.state is NodeState.READY and supports_volume_transfer(node)
 
 
+def filter_eligible_nodes(view: StoreView, service: Service, node_ids: Sequence[NodeId]) -> list[NodeId]:
+    """Return those of the nodes that could run the service if they had no other tasks."""
+    needs = build_requirements(service.spec, view.networks, view.images, view.files, view.gpus)
+    return [id for id in node_ids if (node := view.node(id)) is not None and find_static_failure(needs, node) is None]
+
+
 class MoveTargets:
     """The candidate target nodes for volume moves. The capacity that moves in progress will need is already subtracted."""
 
-    def __init__(self, view: StoreView) -> None:
+    def __init__(self, view: StoreView, rechecked: Sequence[Volume] = ()) -> None:
+        """Collect the candidates. No capacity is subtracted for the moves of the volumes in `rechecked`."""
         self._view = view
         self._capacities = {
             node.id: NodeCapacity(order, node, view.get_node_usage(node.id))
@@ -41,7 +48,7 @@ class MoveTargets:
         }
         self._arriving: dict[TaskId, tuple[NodeId, ServiceId]] = {}
         for volume in view.volumes.all():
-            if volume.move is not None:
+            if volume.move is not None and volume not in rechecked:
                 self.reserve([volume], volume.move.target)
 
     def reserve(self, volumes: Sequence[Volume], target: NodeId) -> None:

@@ -53,6 +53,27 @@ class ImageWorld(Protocol):
 
 
 @define
+class SimRegistry:
+    """The registry that has every image without a digest."""
+
+    error: type[ExecutorError] | None = None
+    """The kind of error with which pulls fail; None while the registry works."""
+    pull_s: float = 0.0
+    pulled: set[tuple[str, str]] = field(factory=set)
+    """The pairs of a host's name and an image that the host has."""
+
+    async def pull(self, host: str, image: str) -> None:
+        """Return once the host has the image. Raises `ExecutorError`."""
+        if (host, image) in self.pulled:
+            return
+        if self.pull_s:
+            await trio.sleep(self.pull_s)
+        if self.error:
+            raise self.error(f"image {image} is not on this node and cannot be pulled: toomanyrequests")
+        self.pulled.add((host, image))
+
+
+@define
 class EngineHooks:
     """Hooks that extend the simulated engines of all hosts in a world."""
 
@@ -68,6 +89,7 @@ class EngineHooks:
     """
     on_start: list[Callable[[SimMachine, SimulatedTask], None]] = field(factory=list)
     """Callbacks that run once for each container, at the instant it starts running."""
+    registry: SimRegistry = field(factory=SimRegistry)
 
 
 def build_image(machine: SimMachine, name: str, digest: str) -> None:
@@ -274,8 +296,10 @@ class SharingExecutor(SimulatedContainers):
         self.cluster = images
 
     async def prefetch_image(self, image: str, registry_auth: str) -> None:
-        """Fetch the image from another node, if it was built in the cluster. See `PrefetchesImages`."""
-        if extract_digest(image) and (self.cluster is None or await self.cluster.bring(image) is None):
+        """Fetch the image from another node if it was built in the cluster, or else from the registry."""
+        if not extract_digest(image):
+            await self.hooks.registry.pull(self.machine.name, image)
+        elif self.cluster is None or await self.cluster.bring(image) is None:
             raise ExecutorError(f"no node has image {image}")
 
     async def describe(self, base: NodeDescription) -> NodeDescription:

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import ungated
 from swarm.model.ids import NodeId, ServiceId, TaskId
+from swarm.model.prefetch import VolumeImage
 from swarm.model.specs import Labels
 from swarm.model.states import VolumeMovePhase
 from swarm.model.volumes.markers import Generation, VolumeDirectory, VolumePromotion
@@ -147,6 +149,9 @@ class VolumeRequests:
     """
     wants_report: bool = False
     """Whether the leader accepts `ReportDirectories`. False while the leader or any other manager runs an older release."""
+    images: tuple[VolumeImage, ...] = field(
+        default=(), metadata=ungated("an older node pulls an image when a task needs it")
+    )
 
 
 @wire_message("volumes.follow", to="volume-moves", at=At.LEADER, roles=NODES)

@@ -21,6 +21,7 @@ from tests.sim.storm.disasters import recover_from_backup, recover_with_new_clus
 from tests.sim.storm.features.base import Action, Draw, Story
 from tests.sim.storm.features.catalog import FEATURES, select_features
 from tests.sim.storm.features.containers import REGISTRY_IMAGE
+from tests.sim.storm.features.registry import Registry
 from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.features.volumes import Copies, Volumes
 from tests.sim.storm.storm import CONVERGE_S, FIRST_SERVICES, HOME, Storm
@@ -34,7 +35,9 @@ THEMES = {
         "replicate", "fail_over_automatically", "drill", "back_up", "repair", "set_home", "_reconfigure", "delete_on_node",
         "volume-node-cut-off", "volume-node-fenced", "volume-node-power", "volume-node-reinstalled",
     ),
-    "moves": ("move", "run_guest", "redeploy", "set_home", "scale", "back_up", "volume-crash-point", "kill-tasks"),
+    "moves": (
+        "move", "run_guest", "redeploy", "set_home", "scale", "back_up", "volume-crash-point", "kill-tasks", "registry-outage",
+    ),
     "services": (
         "scale", "drain", "_create_other", "_update", "rebalance", "toggle_automatic", "drill", "_reconfigure", "kill-tasks",
     ),
@@ -65,13 +68,13 @@ BACKUP_THEME = (
 
 
 def select_volume_features(choice: str, seed: str) -> str:
-    """Return the features of a seed: the fixed ones, and `volume-backups` if `choice` selects it.
+    """Return the features of a seed: the fixed ones, and `volume-backups` and `registry` if `choice` selects them.
 
-    That feature is optional because it changes the whole scenario, and the seeds of most planted bugs were recorded
-    without it.
+    Those features are optional because they change the whole scenario, and the seeds of most planted bugs were recorded
+    without them.
     """
-    has_backups = VolumeBackups.name in select_features(choice, seed)
-    return f"{VOLUME_FEATURES},{VolumeBackups.name}" if has_backups else VOLUME_FEATURES
+    selected = select_features(choice, seed)
+    return ",".join([VOLUME_FEATURES, *(name for name in (VolumeBackups.name, Registry.name) if name in selected)])
 
 
 def draw_theme(seed: str) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from tests.sim.storm.features.maintenance import Drills, Fencing
 from tests.sim.storm.features.networks import Networks, Tunnels
 from tests.sim.storm.features.one_off import OneOffTasks
 from tests.sim.storm.features.rebalancing import Rebalancing
+from tests.sim.storm.features.registry import Registry
 from tests.sim.storm.features.releases import Releases
 from tests.sim.storm.features.rollbacks import Rollbacks
 from tests.sim.storm.features.routes import Routes
@@ -36,6 +37,7 @@ FEATURES: dict[str, type[Feature]] = {
         Networks,
         Tunnels,
         Images,
+        Registry,
         Schedules,
         StartOrder,
         Releases,

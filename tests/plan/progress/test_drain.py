@@ -1,0 +1,85 @@
+"""Tests that a drain stops a healthy task only for a successor that can start, and always says what it waits for."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Delete, Kind, Update
+from swarm.model.ids import NodeId
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement
+from swarm.model.states import Availability, TaskState
+from swarm.plan.progress.drain import compute_drain_progress, find_interrupted_slots
+from tests.plan.volumes.replication_world import ReplicationWorld
+from tests.plan.volumes.test_left_behind import W1, make_cluster
+from tests.plan.volumes.world import database
+
+
+def start_drain(world: ReplicationWorld, *, stops_pinned: bool = False) -> None:
+    world.set_node("w1", availability=Availability.DRAIN, stops_stuck=stops_pinned)
+    world.run()
+
+
+def list_waits(world: ReplicationWorld) -> tuple[str, ...]:
+    progress = compute_drain_progress(world.store, W1)
+    assert not progress.converged
+    return progress.blocked
+
+
+def test_drain_waits_until_the_moved_service_runs() -> None:
+    world = make_cluster(database())
+    (old,) = world.running("db")
+    world.refused = {"1"}
+    start_drain(world)
+    assert list_waits(world) == ("volume data is moving to w2",)
+    for _ in range(2):
+        world.copy()
+        world.tell()
+        world.run()
+    assert list_waits(world) == ("1 of db cannot start on w2: no such image",)
+    known = find_interrupted_slots(world.store, W1)
+    world.commit(Delete(Kind.TASK, old.id, world.task(old.id).version))
+    assert find_interrupted_slots(world.store, W1, known) == known
+    world.refused.clear()
+    world.finish()
+    assert not find_interrupted_slots(world.store, W1, known)
+    assert compute_drain_progress(world.store, W1).converged
+
+
+def test_pinned_service_is_named_and_does_not_hold_a_forced_drain() -> None:
+    db = database()
+    world = make_cluster(evolve(db, task=evolve(db.task, placement=Placement(("node.id==w1",)))))
+    start_drain(world)
+    assert "service db cannot run on w2" in list_waits(world)[0]
+    start_drain(world, stops_pinned=True)
+    assert compute_drain_progress(world.store, W1).converged
+
+
+def test_external_volume_is_named_with_its_service_and_the_remedy() -> None:
+    world = make_cluster(database(options=(EXTERNAL_VOLUME_OPTION,)))
+    world.silent.add(NodeId("w2"))
+    start_drain(world)
+    assert list_waits(world) == ("1 of db starting on w2",)
+    world.report(world.live("db")[-1].id, TaskState.REJECTED, error="external volume data does not exist on this node")
+    world.run()
+    (text,) = list_waits(world)
+    assert "of db" in text and "`swarm volume create data --home w1`" in text
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+def test_move_stops_nothing_if_its_target_became_unusable_during_the_copy(is_full: bool) -> None:
+    world = make_cluster(database())
+    (old,) = world.running("db")
+    start_drain(world)
+    (target,) = [node for node in world.store.nodes() if node.id != W1]
+    if is_full:
+        world.commit(Update(evolve(target, description=evolve(target.description, executors=()))))
+    else:
+        world.set_node("w2", availability=Availability.PAUSE)
+    world.finish()
+    assert world.task(old.id).is_up
+    assert "w2" in list_waits(world)[0]
+    (changed,) = [node for node in world.store.nodes() if node.id != W1]
+    world.commit(Update(evolve(target, version=changed.version)))
+    world.finish()
+    assert [task.node_id for task in world.running("db")] == ["w2"]
