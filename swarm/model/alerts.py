@@ -12,6 +12,7 @@ from enum import StrEnum
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 
@@ -37,6 +38,7 @@ class AlertKind(StrEnum):
     BACKUP_MAINTENANCE_FAILED = "backup-maintenance-failed"
 
 
+@class_since(Feature.ALERTS)
 @union_tag("Alert")
 @frozen(weakref_slot=False)
 class Alert:
@@ -70,6 +72,7 @@ class Alert:
         return not self.resolved_number
 
 
+@class_since(Feature.ALERTS)
 @union_tag("Webhook")
 @frozen(weakref_slot=False)
 class Webhook:

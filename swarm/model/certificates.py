@@ -10,6 +10,7 @@ from enum import StrEnum
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 
@@ -55,6 +56,7 @@ class AcmeOrder:
     """The IDs of the `AcmeRateBucket`s from which this order took a token that is refunded if no certificate is issued."""
 
 
+@class_since(Feature.ROUTES)
 @union_tag("HostCertificate")
 @frozen(weakref_slot=False)
 class HostCertificate:
@@ -104,6 +106,7 @@ class HostCertificate:
         return self.host
 
 
+@class_since(Feature.ROUTES)
 @union_tag("AcmeAccount")
 @frozen(weakref_slot=False)
 class AcmeAccount:
@@ -126,6 +129,7 @@ class AcmeAccount:
         return self.directory_url
 
 
+@class_since(Feature.ROUTES)
 @union_tag("AcmeRateBucket")
 @frozen(weakref_slot=False)
 class AcmeRateBucket:

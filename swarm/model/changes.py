@@ -13,6 +13,7 @@ from typing import TypeAlias
 from attrs import frozen
 
 from swarm.model.audit import AuditRecord
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import NEVER, StoreObject, TaskStatus
 from swarm.model.placement_reasons import TaskReason
@@ -135,6 +136,7 @@ class Assign:
     reason: TaskReason | None = None
 
 
+@class_since(Feature.ACCESS_CONTROL)
 @frozen(weakref_slot=False)
 class AppendAudit:
     """A change that adds a record to the audit log, possibly evicting older records.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, since
 from swarm.model.ids import NEVER, ClusterId, Instant, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.specs import ClusterSettings
@@ -42,7 +43,7 @@ class RootRotation:
 class ManagerLock:
     """The unlock key with which managers encrypt their data on disk. Operators keep a copy elsewhere."""
 
-    generation: int = 0
+    generation: int = field(default=0, metadata=since(Feature.LOCKED_MANAGERS))
     """The number of times that the unlock key has changed, or 0 if the cluster has never been locked."""
     key: bytes = field(default=b"", repr=False)
     """The unlock key, or empty if the managers are not locked. It is sent only to operators who request it."""
@@ -69,22 +70,22 @@ class Cluster:
     """
     created_at: Instant = NEVER
     version: Version = Version(0)
-    rotation: RootRotation | None = None
+    rotation: RootRotation | None = field(default=None, metadata=since(Feature.ROOT_ROTATION))
     lock: ManagerLock = ManagerLock()
-    signers: tuple[str, ...] = ()
+    signers: tuple[str, ...] = field(default=(), metadata=since(Feature.ROOT_ROTATION))
     """The URLs of the external CAs that sign certificates. If set, `root_key` is empty."""
     changed_at: Instant = NEVER
     """The time at which an operator last changed the cluster."""
     changed_by: str = ""
     """The name of the node on which the last change was requested."""
-    limited_tokens: tuple[LimitedToken, ...] = ()
-    certificates_since: dict[str, float] = field(factory=dict)
+    limited_tokens: tuple[LimitedToken, ...] = field(default=(), metadata=since(Feature.LIMITED_TOKENS))
+    certificates_since: dict[str, float] = field(factory=dict, metadata=since(Feature.RETIRED_CERTIFICATES))
     """A map from a node's ID to the start time of its oldest certificate that is still accepted, as a Unix timestamp.
 
     Earlier certificates are rejected because their private keys were on a manager's disk before the manager was locked
     or before its unlock key was rotated.
     """
-    people: tuple[User, ...] = ()
+    people: tuple[User, ...] = field(default=(), metadata=since(Feature.USER_ACCOUNTS))
     """The users who may access the cluster from their own machines."""
 
     @property

@@ -6,12 +6,14 @@ from collections.abc import Callable
 
 from attrs import evolve, field, frozen
 
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
 from swarm.model.specs import FileReference, Labels, Route, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 
 
+@class_since(Feature.FILES_AND_NETWORKS)
 @union_tag("ClusterFile")
 @frozen(weakref_slot=False)
 class ClusterFile:
@@ -30,9 +32,9 @@ class ClusterFile:
     version: Version = Version(0)
     first_at: Instant = NEVER
     """The time at which the first version of this secret or config was created. That version may have been removed since."""
-    template: str = ""
+    template: str = field(default="", metadata=since(Feature.FILE_TEMPLATES))
     """The template driver: `golang` if placeholders in the content are expanded for each task, otherwise empty."""
-    driver: str = ""
+    driver: str = field(default="", metadata=since(Feature.SECRET_DRIVERS))
     """The secret driver that provides the content. If set, `data` is empty."""
 
     @property

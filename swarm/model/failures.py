@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.union_tags import union_tag
 
 
+@class_since(Feature.TASK_FAILURES)
 @union_tag("TaskFailure")
 @frozen(weakref_slot=False)
 class TaskFailure:

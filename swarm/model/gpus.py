@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterable, Iterator
 
 from attrs import frozen
 
+from swarm.model.cdi import CDI_NAME_PATTERN
+from swarm.model.cdi import is_cdi_name as is_cdi_name
 from swarm.model.specs import Gpu, Isolation, NodeDescription
 from swarm.model.text.quote import quote_input
 
@@ -29,28 +31,21 @@ NVIDIA_CAPABILITIES = ("compat32", "compute", "display", "graphics", "utility", 
 RENDER_NODE_PREFIX = "/dev/dri/renderD"
 
 _VENDOR_LABELS = {NVIDIA: "NVIDIA ", AMD: "AMD ", INTEL: "Intel ", OTHER_VENDOR: "other "}
-_CDI_WORD = r"[a-zA-Z](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?"
-_CDI_NAME_PATTERN = re.compile(rf"({_CDI_WORD})/({_CDI_WORD})=[a-zA-Z0-9](?:[a-zA-Z0-9_.:-]*[a-zA-Z0-9])?")
 _GPUS_PATTERN = re.compile(r"all|[1-9][0-9]{0,3}|device=[a-zA-Z0-9_.:/=,-]+")
 _NVIDIA_UUID_PATTERN = re.compile(r"GPU-[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _INDEX_PATTERN = re.compile(r"[0-9]{1,4}")
 
 
 # --- names ---------------------------------------------------------------------------------------------------------
-def is_cdi_name(text: str) -> bool:
-    """Return True if the text is a fully qualified CDI device name, `VENDOR/CLASS=NAME`."""
-    return _CDI_NAME_PATTERN.fullmatch(text) is not None
-
-
 def is_cdi_gpu(text: str) -> bool:
     """Return True if the text is the CDI name of a GPU, such as `nvidia.com/gpu=all`."""
-    match = _CDI_NAME_PATTERN.fullmatch(text)
+    match = CDI_NAME_PATTERN.fullmatch(text)
     return match is not None and match[2] == "gpu"
 
 
 def infer_vendor(name: str) -> str:
     """Return the vendor that a GPU's name reveals, or an empty string if it reveals none, as with a path or an index."""
-    if match := _CDI_NAME_PATTERN.fullmatch(name):
+    if match := CDI_NAME_PATTERN.fullmatch(name):
         return {"nvidia.com": NVIDIA, "amd.com": AMD, "intel.com": INTEL}.get(match[1], OTHER_VENDOR)
     return NVIDIA if name.startswith(("GPU-", "MIG-")) else ""
 

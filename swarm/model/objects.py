@@ -29,6 +29,7 @@ from swarm.model.cluster_files import make_name_key as make_name_key
 from swarm.model.cluster_files import make_reference_key as make_reference_key
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.failures import TaskFailure
+from swarm.model.features import Feature, Reader, class_since, since, ungated
 from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
@@ -46,6 +47,7 @@ from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
+from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import (
     COMPLETE,
@@ -184,7 +186,7 @@ class Task:
     """
     prefetch: PrefetchRequest | None = None
     """The image that the task's node is asked to pull before the task is replaced."""
-    one_off: OneOff | None = None
+    one_off: OneOff | None = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
 
     @property
@@ -243,7 +245,7 @@ class Service:
     """A service, as stored. Its current spec is also stored as the revision with the number `revision`."""
 
     id: ServiceId
-    spec: ServiceSpec
+    spec: ServiceSpec = field(metadata=ungated("the same spec has passed the gate in its revision"))
     revision: RevisionNumber = RevisionNumber(1)
     """The revision number of `spec`. Tasks of other revisions may have to be replaced."""
     previous: RevisionNumber | None = None
@@ -264,7 +266,7 @@ class Service:
     """The most recent runs of a job, newest last."""
     due_after: Instant = NEVER
     """The time up to which all scheduled runs have been handled. It is written atomically with the run that is started."""
-    is_dormant: bool = False
+    is_dormant: bool = field(default=False, metadata=since(Feature.DORMANT_JOBS))
     """Whether a job without a schedule waits for somebody to start its next run. Runs in progress continue.
 
     This is the case if its schedule was removed, if its spec was stored without a run, or if its last run exceeded the
@@ -386,13 +388,13 @@ class Node:
     """The node's number, which determines its network addresses. The `numbers` planner assigns it once the cluster has
     a network.
     """
-    tunnel_generation: int = 0
+    tunnel_generation: int = field(default=0, metadata=since(Feature.TUNNELS))
     """The minimum generation of the node's tunnel key. The node rotates its key until it reaches this generation."""
     changed_at: Instant = NEVER
     """The time at which an operator last changed the node."""
     changed_by: str = ""
     """The name of the node on which the last change was requested."""
-    fenced_at: Instant = NEVER
+    fenced_at: Instant = field(default=NEVER, metadata=since(Feature.NODE_FENCING))
     """The time at which an operator last fenced the node, that is, confirmed that it is powered off. See
     `plan/nodes/fencing.py`.
     """
@@ -403,11 +405,16 @@ def _check_subnet(network: object, field: object, subnet: str) -> None:
     IPv4Network(subnet)
 
 
+def _is_split_evenly(subnet: str) -> bool:
+    return IPv4Network(subnet).prefixlen >= EVEN_SPLIT_PREFIX_MIN
+
+
 def _check_subnet_ipv6(network: object, field: object, subnet: str) -> None:
     if subnet:
         IPv6Network(subnet)
 
 
+@class_since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE)
 @union_tag("Network")
 @frozen(weakref_slot=False)
 class Network:
@@ -418,7 +425,9 @@ class Network:
     """The network's unique number, starting at 1. It is used in the names of the network's devices, and identifies the
     network's packets between nodes.
     """
-    subnet: str = field(validator=_check_subnet)
+    subnet: str = field(
+        validator=_check_subnet, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.STORE, when=_is_split_evenly)
+    )
     """An IPv4 subnet such as `10.64.0.0/16`, which `model/addresses/subnets.py` divides among the nodes.
 
     It is validated here so that an invalid subnet never enters the Raft log.
@@ -426,23 +435,25 @@ class Network:
     labels: Labels = field(factory=dict, hash=False)
     created_at: Instant = NEVER
     version: Version = Version(0)
-    is_internal: bool = False
+    is_internal: bool = field(default=False, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """Whether containers on the network can reach only each other, and nothing outside."""
-    mtu: int = 0
+    mtu: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The containers' MTU in bytes, or 0 for the largest that the nodes' underlying networks allow."""
-    port: int = 0
+    port: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The UDP port for traffic between nodes, or 0 for the standard `VXLAN_PORT`."""
-    is_encrypted: bool = False
+    is_encrypted: bool = field(default=False, metadata=since(Feature.TUNNELS, needs=Reader.NODE))
     """Whether packets must never leave a node unencrypted. Other networks are encrypted only between nodes that support it.
     """
-    is_attachable: bool = False
+    is_attachable: bool = field(default=False, metadata=since(Feature.ATTACHABLE_NETWORKS, needs=Reader.STORE))
     """Whether every node stays connected to the network, so that standalone containers can attach to it."""
-    subnet_ipv6: str = field(default="", validator=_check_subnet_ipv6)
+    subnet_ipv6: str = field(
+        default="", validator=_check_subnet_ipv6, metadata=since(Feature.IPV6_NETWORKS, needs=Reader.NODE)
+    )
     """An IPv6 subnet such as `fd12:3456:789a:1::/64`, or empty for an IPv4-only network.
 
     `model/addresses/networks_ipv6.py` divides it among the nodes.
     """
-    part_prefix: int = 0
+    part_prefix: int = field(default=0, metadata=since(Feature.SMALL_NETWORKS, needs=Reader.NODE))
     """The prefix length of each node's range in the IPv4 subnet, or 0 to derive it from the subnet's size."""
 
     @property

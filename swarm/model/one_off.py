@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from attrs import evolve, field, frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId
 from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec
 from swarm.model.union_tags import union_tag
@@ -41,6 +42,7 @@ class OneOff:
     """The number of times that the client's manager has renewed the task's lease. See `plan/one_off.py`."""
 
 
+@class_since(Feature.ONE_OFF_TASKS)
 @union_tag("OneOff")
 @frozen
 class OneOffSpec:

@@ -13,6 +13,7 @@ from attrs import field, frozen
 
 from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
 from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
@@ -93,9 +94,10 @@ class StackDeclaration:
     copies: tuple[VolumeCopies, ...] = ()
     volumes: tuple[CsiVolumeSpec, ...] = ()
     """The stack's CSI volumes."""
-    backups: tuple[VolumeBackup, ...] = ()
+    backups: tuple[VolumeBackup, ...] = field(default=(), metadata=since(Feature.BACKUPS))
 
 
+@class_since(Feature.RELEASES)
 @union_tag("StackPart")
 @frozen(weakref_slot=False)
 class StackPart:
@@ -207,6 +209,7 @@ class ReleaseStep:
         return self.verb not in (StepVerb.PROPAGATE, StepVerb.WAIT)
 
 
+@class_since(Feature.RELEASES)
 @union_tag("Release")
 @frozen(weakref_slot=False)
 class Release:
@@ -267,6 +270,7 @@ def make_release_key(stack: str, number: int) -> str:
     return f"{stack}.{number}"
 
 
+@class_since(Feature.RELEASES)
 @union_tag("Stack")
 @frozen(weakref_slot=False)
 class Stack:

@@ -11,6 +11,8 @@ from enum import IntEnum
 
 from attrs import field, frozen
 
+from swarm.model import features
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, is_id
 from swarm.model.text.quote import quote_input
 
@@ -111,10 +113,10 @@ class User:
     token_until: Instant = Instant(0.0)
     created_at: Instant = Instant(0.0)
     created_by: str = ""
-    quota: Quota | None = None
-    access_tokens: tuple[AccessToken, ...] = ()
+    quota: Quota | None = field(default=None, metadata=features.since(Feature.ACCESS_CONTROL))
+    access_tokens: tuple[AccessToken, ...] = field(default=(), metadata=features.since(Feature.ACCESS_TOKENS))
     logins: tuple[LoginRecord, ...] = ()
-    backdated_logins: tuple[str, ...] = ()
+    backdated_logins: tuple[str, ...] = field(default=(), metadata=features.since(Feature.ACCESS_TOKENS))
     """The logins, as `login/ID`, that were made after `since` although their certificates are dated earlier."""
 
     @property

@@ -23,6 +23,7 @@ from swarm.model.addresses.networks_ipv6 import compute_ipv6_node_range
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_SUBNET
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
+from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
 from swarm.model.specs.networks import NetworkSpec as NetworkSpec
 
 DEFAULT_ADDRESS_POOLS: tuple[str, ...] = ("10.64.0.0/10", "10.192.0.0/10")
@@ -45,12 +46,6 @@ CUSTOM_POOL_PREFIX = 24
 """The default prefix length of subnets from operator-defined address pools, as in Docker Swarm."""
 NODE_RANGE_PREFIX = 24
 """The default prefix length of a node's range."""
-EVEN_SPLIT_PREFIX_MIN = 23
-"""The shortest prefix length at which a subnet's host bits are split evenly between the node number and the container
-number.
-
-In such a small subnet, ranges of 256 addresses would leave space for at most one node.
-"""
 
 PRIVATE_RANGES = (IPv4Network("10.0.0.0/8"), IPv4Network("172.16.0.0/12"), IPv4Network("192.168.0.0/16"))
 """The private address ranges (RFC 1918, section 3)."""

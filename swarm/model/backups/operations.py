@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from attrs import frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag
 
@@ -44,6 +45,7 @@ class OperationPhase(StrEnum):
     FAILED = "failed"
 
 
+@class_since(Feature.BACKUPS)
 @union_tag("BackupOperation")
 @frozen(weakref_slot=False)
 class BackupOperation:

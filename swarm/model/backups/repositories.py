@@ -6,6 +6,7 @@ from attrs import frozen
 
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import build_repository_id
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 
@@ -21,6 +22,7 @@ class OperationFailure:
     """The kind of the operation that failed last."""
 
 
+@class_since(Feature.BACKUPS)
 @union_tag("BackupRepository")
 @frozen(weakref_slot=False)
 class BackupRepository:
@@ -57,6 +59,7 @@ class BackupRepository:
         return build_repository_id(self.target, self.path)
 
 
+@class_since(Feature.BACKUPS)
 @union_tag("Backup")
 @frozen(weakref_slot=False)
 class Backup:

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from attrs import field, frozen
 
 from swarm.model.backups.policy import Retention
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.specs import Labels
 from swarm.model.union_tags import union_tag
@@ -59,6 +60,7 @@ class RepositoryAccess:
     password: str = field(repr=False)
 
 
+@class_since(Feature.BACKUPS)
 @union_tag("BackupTarget")
 @frozen(weakref_slot=False)
 class BackupTarget:

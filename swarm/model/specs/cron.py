@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from attrs import field, frozen
+
+from swarm.model.cron.crontab import has_seconds_or_interval
+from swarm.model.features import Feature, since
 
 UTC = "UTC"
 
@@ -26,7 +29,7 @@ class OverlapPolicy(StrEnum):
 class CronSchedule:
     """The cron schedule on which a job's runs start."""
 
-    times: str
+    times: str = field(metadata=since(Feature.CRON_INTERVALS, when=has_seconds_or_interval))
     """The schedule as the author wrote it: crontab fields, a nickname such as `@daily`, or `@every` and a duration."""
     time_zone: str = UTC
     """The name of a time zone in the tz database."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, class_since, since
 from swarm.model.specs.runtimes import Labels
 from swarm.model.states import Availability, VolumeScope, VolumeSharing
 from swarm.moved import add_released_names
@@ -23,6 +24,7 @@ class Topology:
         return ",".join(f"{key}={value}" for key, value in sorted(self.segments.items()))
 
 
+@class_since(Feature.CSI_VOLUMES)
 @frozen(weakref_slot=False)
 class CsiVolumeSpec:
     """A user's specification of a CSI volume."""
@@ -54,7 +56,7 @@ class CsiVolumeSpec:
     """The name of the volume's group. A service can mount a group instead of a specific volume, in which case each of
     its slots gets its own volume from the group.
     """
-    file_owner: str = ""
+    file_owner: str = field(default="", metadata=since(Feature.CSI_DIRECTORIES))
     """The `UID` or `UID:GID` that gets a mounted directory while it is still unused. If this is empty, the user of the
     first container that may write to the directory gets it.
     """

@@ -6,6 +6,13 @@ from attrs import field, frozen
 
 from swarm.model.specs.runtimes import Labels
 
+EVEN_SPLIT_PREFIX_MIN = 23
+"""The shortest prefix length at which a subnet's host bits are split evenly between the node number and the container
+number.
+
+In such a small subnet, ranges of 256 addresses would leave space for at most one node.
+"""
+
 
 @frozen
 class NetworkSpec:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, Reader, since
 from swarm.model.specs.csi_volumes import CsiPluginDescription
 from swarm.model.specs.routes import IngressSettings
 from swarm.model.specs.runtimes import Labels
@@ -68,13 +69,13 @@ class NodeSpec:
     desired_role: Role = Role.WORKER
     membership: Membership = Membership.ACCEPTED
     availability: Availability = Availability.ACTIVE
-    refuses: tuple[str, ...] = ()
+    refuses: tuple[str, ...] = field(default=(), metadata=since(Feature.REFUSED_PRIVILEGES, needs=Reader.STORE))
     """The sorted host privileges that new tasks may not use on this node. They apply in addition to the privileges that
     the node's own configuration refuses.
 
     See `model/host_privileges.py`.
     """
-    stops_stuck: bool = False
+    stops_stuck: bool = field(default=False, metadata=since(Feature.STUCK_TASKS_STOP, needs=Reader.STORE))
     """Whether draining the node stops a task that fits on no other node, instead of leaving it running."""
 
 
@@ -226,13 +227,13 @@ class ClusterSettings:
     raft: RaftSettings = RaftSettings()
     revision_history_limit: int = 10
     labels: Labels = field(factory=dict, hash=False)
-    data_path_port: int = 0
+    data_path_port: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS))
     """The UDP port for traffic between nodes on networks created from now on, or 0 for `VXLAN_PORT`."""
-    tunnel_key_expiry_s: float = 24 * 3600.0
+    tunnel_key_expiry_s: float = field(default=24 * 3600.0, metadata=since(Feature.TUNNELS))
     """The age at which each node rotates the key of its encrypted tunnels."""
-    autolock: bool = False
+    autolock: bool = field(default=False, metadata=since(Feature.LOCKED_MANAGERS))
     """Whether managers encrypt their data on disk and need the unlock key after a restart."""
-    address_pools: tuple[str, ...] = ()
+    address_pools: tuple[str, ...] = field(default=(), metadata=since(Feature.ADDRESS_POOLS))
     """The address pools from which network subnets are allocated, or empty for `DEFAULT_ADDRESS_POOLS`."""
     subnet_prefix: int = 0
     """The prefix length of subnets from `address_pools`, or 0 for `CUSTOM_POOL_PREFIX`."""
@@ -240,9 +241,9 @@ class ClusterSettings:
     """The counter that a Docker client changes to force a root CA rotation. Setting it to a different value starts
     another rotation.
     """
-    rebalances: bool = False
+    rebalances: bool = field(default=False, metadata=since(Feature.REBALANCING))
     """Whether tasks are automatically rebalanced onto nodes that became available later."""
-    ingress: IngressSettings = IngressSettings()
+    ingress: IngressSettings = field(default=IngressSettings(), metadata=since(Feature.ROUTES))
 
 
 NEW_CLUSTER_SETTINGS = ClusterSettings(heartbeat_period_s=NEW_CLUSTER_HEARTBEAT_S)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from attrs import field, frozen
 
+from swarm.model.features import Feature, Reader, since
 from swarm.model.ids import FileNumber
 
 LETS_ENCRYPT_URL = "https://acme-v02.api.letsencrypt.org/directory"
@@ -25,7 +26,7 @@ class Route:
 
     host: str
     """A lowercase ASCII host name without a trailing dot. A leading `*.` stands for exactly one label."""
-    port: int = 0
+    port: int = field(default=0, metadata=since(Feature.ROUTES, needs=Reader.NODE))
     """The port on which the tasks listen, or 0 for a redirect."""
     path: str = ""
     """A path prefix such as `/api`, without a trailing slash, or empty for all paths. It matches whole segments."""

@@ -6,7 +6,8 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from swarm.model.features import Feature, Reader, since
+from swarm.model.cdi import is_cdi_name
+from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.states import MountType, NetworkMode, PidMode, Writers
 from swarm.model.union_tags import union_tag
 from swarm.moved import add_released_names
@@ -30,24 +31,44 @@ ANYWHERE_VOLUME_OPTION = "anywhere"
 """The mount option for a volume, such as a cache, that does not tie tasks to a node. Each node starts with its own
 empty volume.
 """
+CREDENTIALS_OPTION = "credentials"
+"""The volume option that names the secret with the share's credentials. This option is never passed to the engine."""
 
 
+@class_since(
+    Feature.CSI_DIRECTORIES, needs=Reader.NODE, when=lambda mount: mount.type is MountType.CLUSTER and mount.subpath
+)
 @frozen(weakref_slot=False)
 class Mount:
     """A mount in a container. Bind mounts and volumes have a source; a tmpfs does not."""
 
     target: str
     source: str = ""
-    type: MountType = MountType.VOLUME
+    type: MountType = field(
+        default=MountType.VOLUME,
+        metadata=since(Feature.CSI_VOLUMES, needs=Reader.NODE, when=lambda it: it is MountType.CLUSTER),
+    )
     read_only: bool = False
     driver: str = ""
     """The volume driver, or empty for the built-in `local` driver."""
-    driver_options: Labels = field(factory=dict, hash=False)
+    driver_options: Labels = field(
+        factory=dict,
+        hash=False,
+        metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE, when=lambda it: CREDENTIALS_OPTION in it),
+    )
     labels: Labels = field(factory=dict, hash=False)
     tmpfs_size_bytes: int = 0
     tmpfs_mode: int = 0
-    options: tuple[str, ...] = ()
-    subpath: str = ""
+    options: tuple[str, ...] = field(
+        default=(),
+        metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE, when=lambda it: ANYWHERE_VOLUME_OPTION in it)
+        | since(
+            Feature.CONTAINER_DETAILS,
+            needs=Reader.NODE,
+            when=lambda it: {BIND_NONRECURSIVE, BIND_CREATE_SOURCE} & {*it},
+        ),
+    )
+    subpath: str = field(default="", metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE))
     """The directory or file within the volume to mount, or empty for the whole volume."""
     writers: Writers = field(default=Writers.AUTO, metadata=since(Feature.DATA_SAFETY, needs=Reader.NODE))
 
@@ -61,7 +82,7 @@ class HealthCheck:
     timeout_s: float = 0.0
     retries: int = 0
     start_period_s: float = 0.0
-    start_interval_s: float = 0.0
+    start_interval_s: float = field(default=0.0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
     """Seconds between checks until the first success. Engines before version 25 ignore it."""
 
 
@@ -77,7 +98,7 @@ class ProcessSpec:
     user: str = ""
     stop_signal: str = ""
     stop_grace_s: float | None = None
-    health: HealthCheck | None = None
+    health: HealthCheck | None = field(default=None, metadata=since(Feature.PROCESS_HEALTH, needs=Reader.NODE))
     """The health check, whose `test` runs in the process's environment. A check without a command does nothing."""
 
 
@@ -107,9 +128,13 @@ class Isolation:
 
     `container:NAME` is a container on the node's engine. `service:NAME` is the other service's task in the same slot.
     """
-    gpu_driver: str = ""
+    gpu_driver: str = field(
+        default="",
+        metadata=since(Feature.GPU_VENDORS)
+        | since(Feature.GPU_VENDORS, needs=Reader.NODE, when=lambda driver: driver != "nvidia"),
+    )
     """The vendor of the GPUs (see `gpus.VENDORS`), `cdi` if `gpus` holds CDI names, or empty for the cluster's default."""
-    gpu_capabilities: tuple[str, ...] = ()
+    gpu_capabilities: tuple[str, ...] = field(default=(), metadata=since(Feature.GPU_VENDORS, needs=Reader.NODE))
     """The features of NVIDIA's driver that the container needs, such as `compute` and `video`."""
 
     @property
@@ -152,23 +177,27 @@ class ContainerSpec:
     ulimits: tuple[str, ...] = ()
     health: HealthCheck | None = None
     registry_auth: str = field(default="", repr=False)
-    security_opt: tuple[str, ...] = ()
+    security_opt: tuple[str, ...] = field(default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE))
     """`NAME=VALUE` entries in the engine's form. A seccomp profile is given as its JSON."""
-    pid: PidMode = PidMode.DEFAULT
-    dns: tuple[str, ...] = ()
+    pid: PidMode = field(default=PidMode.DEFAULT, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    dns: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The IP addresses of name servers for names outside the container's networks, or empty to use the node's."""
-    dns_search: tuple[str, ...] = ()
+    dns_search: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The DNS search domains, or empty to use the node's."""
-    dns_options: tuple[str, ...] = ()
+    dns_options: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The resolver options as in `resolv.conf`, such as `timeout:2`."""
-    oom_score_adj: int = 0
+    oom_score_adj: int = field(default=0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
     """The OOM score adjustment, from -1000 to 1000. The higher it is, the sooner the kernel kills the container."""
-    devices: tuple[str, ...] = ()
+    devices: tuple[str, ...] = field(
+        default=(),
+        metadata=since(Feature.DEVICES, needs=Reader.NODE)
+        | since(Feature.GPU_VENDORS, needs=Reader.NODE, when=lambda devices: any(map(is_cdi_name, devices))),
+    )
     """The node's devices to expose, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`, such as `/dev/ttyUSB0:/dev/ttyUSB0:rwm`,
     or as a CDI name, such as `nvidia.com/gpu=all`.
     """
-    isolation: Isolation = Isolation()
-    cpuset: str = ""
+    isolation: Isolation = field(default=Isolation(), metadata=since(Feature.ISOLATION, needs=Reader.NODE))
+    cpuset: str = field(default="", metadata=since(Feature.CPUSET, needs=Reader.NODE))
     """The node's CPUs on which the container may run, as in `0-3,8`, or empty for all. They are not reserved."""
 
 

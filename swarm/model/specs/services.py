@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, Reader, since
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
@@ -57,7 +58,7 @@ class ResourceRequirements:
     limits: Resources = NO_RESOURCES
     reservations: Resources = NO_RESOURCES
     pids_limit: int = 0
-    swap_bytes: int | None = None
+    swap_bytes: int | None = field(default=None, metadata=since(Feature.SWAP_LIMIT, needs=Reader.NODE))
     """The swap allowed in addition to the memory limit, in bytes. 0 disables swap, and None allows as much swap as the
     memory limit.
     """
@@ -204,9 +205,9 @@ class Port:
     target: int
     published: int = 0
     protocol: PortProtocol = PortProtocol.TCP
-    mode: PublishMode = PublishMode.HOST
+    mode: PublishMode = field(default=PublishMode.HOST, metadata=since(Feature.INGRESS_PORTS, needs=Reader.NODE))
     name: str = ""
-    address: str = ""
+    address: str = field(default="", metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The node's IP address on which the port is published, or empty for all addresses."""
     is_mode_open: bool = False
     """Whether the user left the publish mode unspecified. If so, the managers choose ingress mode, provided that all
@@ -259,9 +260,11 @@ class TaskSpec:
     placement: Placement = Placement()
     log_driver: LogDriver | None = None
     force_update: int = 0
-    files: tuple[FileReference, ...] = ()
+    files: tuple[FileReference, ...] = field(default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE))
     """The secrets and configs that the task receives."""
-    networks: tuple[NetworkAttachment, ...] = ()
+    networks: tuple[NetworkAttachment, ...] = field(
+        default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE)
+    )
     """The networks to join, for containers only. A container without any uses the engine's default network."""
 
     @property
@@ -292,32 +295,36 @@ class ServiceSpec:
 
     If None, the cluster's setting applies.
     """
-    endpoint_mode: EndpointMode = EndpointMode.DNSRR
+    endpoint_mode: EndpointMode = field(
+        default=EndpointMode.DNSRR, metadata=since(Feature.ENDPOINT_MODE, when=lambda mode: mode is EndpointMode.VIP)
+    )
     """The endpoint mode. Unlike in Docker, the default is DNSRR, because specs stored by earlier releases lack this
     field and used DNSRR.
     """
-    after: tuple[Dependency, ...] = ()
+    after: tuple[Dependency, ...] = field(default=(), metadata=since(Feature.START_ORDER))
     """The dependencies that each task waits for before it starts."""
-    schedule: CronSchedule | None = None
+    schedule: CronSchedule | None = field(default=None, metadata=since(Feature.SCHEDULES))
     """A job's cron schedule. Without one, the job runs when it is created and when its work is changed."""
-    autoscale: Autoscale | None = None
+    autoscale: Autoscale | None = field(default=None, metadata=since(Feature.AUTOSCALING))
     """The settings by which the managers adjust the number of replicas, if any."""
-    at_most_one: bool = False
+    at_most_one: bool = field(default=False, metadata=since(Feature.AT_MOST_ONE, needs=Reader.NODE))
     """Whether a slot must never have two running tasks, even during a network partition.
 
     A node that is cut off stops the task, and the replacement waits until it has done so.
     """
-    confinement: Confinement | None = None
+    confinement: Confinement | None = field(default=None, metadata=since(Feature.ACCESS_CONTROL, needs=Reader.STORE))
     """The restrictions on the revision's tasks. None if the revision was granted host privileges, or was stored by a
     release that did not record this.
 
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
-    time_limit_s: float | None = None
+    time_limit_s: float | None = field(default=None, metadata=since(Feature.JOB_TIME_LIMIT))
     """The maximum duration of a job's run in seconds, including waits and retries, or None for no limit."""
-    routes: tuple[Route, ...] = ()
+    routes: tuple[Route, ...] = field(default=(), metadata=since(Feature.ROUTES))
     """The hosts and paths under which the ingress nodes serve the service."""
-    image_platforms: ImagePlatforms | None = None
+    image_platforms: ImagePlatforms | None = field(
+        default=None, metadata=since(Feature.IMAGE_PLATFORMS, needs=Reader.STORE)
+    )
     """The platforms that the registry listed when the client resolved the image. They apply only while the tasks' image
     has the same digest, and never count as a change to the service.
     """

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from attrs import frozen
 
+from swarm.model.features import Feature, class_since
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.markers import Generation
 
@@ -27,6 +28,7 @@ class ArchiveAction(StrEnum):
     """Add the archive's files to a directory of the volume."""
 
 
+@class_since(Feature.BACKUPS)
 @union_tag("VolumeArchive")
 @frozen
 class VolumeArchiveSpec:

@@ -6,10 +6,11 @@ from attrs import field, frozen
 
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.recovery import VolumeRecovery
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import VolumeMovePhase
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes.markers import Generation, VolumeDirectory, VolumePromotion
+from swarm.model.volumes.markers import Generation, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.model.volumes.replicas import NO_REPLICATION, ReplicationState
 
 
@@ -25,11 +26,13 @@ class VolumePrimary:
     """The node's hostname, kept for display because the node may have left the cluster."""
     is_given_up: bool = False
     """Whether the node was forcibly removed, or an operator has fenced it."""
-    generation: Generation | None = None
+    generation: Generation | None = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
     """The generation that the directory's marker must record before a task may start. None if the node does not use
     markers, or if the existing directory has not been adopted yet.
     """
-    promotion: VolumePromotion | None = None
+    promotion: VolumePromotion | None = field(
+        default=None, metadata=since(Feature.BACKUPS, when=lambda promotion: promotion.source is PromotionSource.STAGED)
+    )
     """The pending promotion of a directory to primary. It stays set until the node reports a primary directory with
     `generation`.
     """
@@ -115,6 +118,7 @@ class DirectoryDeletion:
     """The reason why the node refused the deletion, if it did. The deletion is not retried."""
 
 
+@class_since(Feature.VOLUME_AFFINITY)
 @union_tag("Volume")
 @frozen(weakref_slot=False)
 class Volume:
@@ -132,7 +136,7 @@ class Volume:
     move: VolumeMove | None = None
     copies: ReplicationState = NO_REPLICATION
     """The volume's replication policy and replicas."""
-    directories: tuple[VolumeDirectory, ...] = ()
+    directories: tuple[VolumeDirectory, ...] = field(default=(), metadata=since(Feature.VOLUME_GENERATIONS))
     """Every directory of the volume that nodes have reported, sorted by node and location."""
     verification: RestoreVerification | None = None
     move_failure: VolumeMoveFailure | None = None
@@ -152,9 +156,9 @@ class Volume:
     """The time at which the last update to the volume was proposed, used as the timestamp of its events. The store
     actor sets it only once the volume has on-disk markers.
     """
-    backup: BackupPolicy | None = None
+    backup: BackupPolicy | None = field(default=None, metadata=since(Feature.BACKUPS))
     """The volume's backup settings. They also cover the volumes that are used together with it."""
-    recovery: VolumeRecovery | None = None
+    recovery: VolumeRecovery | None = field(default=None, metadata=since(Feature.BACKUPS))
     """The volume's progress after `swarm recover`. Until the data is back, `homes` has a single entry without a node."""
 
     @property

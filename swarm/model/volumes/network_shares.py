@@ -13,12 +13,11 @@ from collections.abc import Iterable, Mapping
 from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, FileReference, Mount
+from swarm.model.specs.runtimes import CREDENTIALS_OPTION as CREDENTIALS_OPTION
 from swarm.model.states import FileKind, MountType
 from swarm.model.text.quote import quote_input
 
 SHARE_TYPES = ("nfs", "cifs")
-CREDENTIALS_OPTION = "credentials"
-"""The volume option that names the secret with the share's credentials. This option is never passed to the engine."""
 CREDENTIAL_KEYS = frozenset(
     {"username", "user", "password", "pass", "password2", "pass2", "domain", "dom", "workgroup"}
 )

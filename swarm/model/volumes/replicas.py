@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, since
 from swarm.model.ids import Instant, NodeId
 
 REPLICATION_INTERVAL_MIN_S = 10.0
@@ -34,7 +35,7 @@ class ReplicationPolicy:
     """The number of other nodes that should hold a replica."""
     every_s: float = 300.0
     on_loss: FailoverPolicy = FailoverPolicy.WAIT
-    max_age_s: float | None = None
+    max_age_s: float | None = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
     """The maximum age in seconds that a replica may have had when the primary node was lost and still be used for
     automatic failover. None selects the default.
     """

@@ -12,6 +12,7 @@ from typing import TypeAlias
 from attrs import field, frozen
 
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.one_off import OneOffSpec
 from swarm.model.union_tags import union_tag
@@ -39,6 +40,7 @@ class EngineConnection:
     """
 
 
+@class_since(Feature.PORT_FORWARD)
 @union_tag("PortConnection")
 @frozen
 class PortConnection:

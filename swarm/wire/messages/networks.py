@@ -8,6 +8,7 @@ from __future__ import annotations
 from attrs import asdict, field, frozen
 
 from swarm.model.addresses.subnets import NetworkSpec
+from swarm.model.features import Feature, since
 from swarm.model.objects import Network
 from swarm.model.specs import Labels
 from swarm.plan.requests.views import NetworkDetails as NetworkDetails
@@ -35,12 +36,12 @@ class CreateNetwork(Request[CreateNetworkResult]):
     subnet: str = ""
     """The IPv4 subnet. Empty means the first free one."""
     labels: Labels = field(factory=dict)
-    is_internal: bool = False
-    mtu: int = 0
-    is_encrypted: bool = False
+    is_internal: bool = field(default=False, metadata=since(Feature.NETWORK_OPTIONS))
+    mtu: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS))
+    is_encrypted: bool = field(default=False, metadata=since(Feature.TUNNELS))
     is_attachable: bool = False
     """Whether standalone containers may attach; see `Network`."""
-    has_ipv6: bool = False
+    has_ipv6: bool = field(default=False, metadata=since(Feature.IPV6_NETWORKS))
     subnet_ipv6: str = ""
     """The IPv6 subnet. Empty means one from the cluster's own prefix."""
 

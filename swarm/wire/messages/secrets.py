@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, since
 from swarm.model.ids import FileNumber
 from swarm.model.specs import LATEST_FILE_NUMBER, Labels
 from swarm.model.states import FileKind
@@ -30,8 +31,8 @@ class CreateFile(Request[FileView]):
     name: str
     data: bytes = field(repr=False)
     labels: Labels = field(factory=dict)
-    template: str = ""
-    driver: str = ""
+    template: str = field(default="", metadata=since(Feature.FILE_TEMPLATES))
+    driver: str = field(default="", metadata=since(Feature.SECRET_DRIVERS))
     """The secret driver; see `ClusterFile`."""
 
 
@@ -59,9 +60,9 @@ class UpdateFile(Request[UpdateFileResult]):
     """Whether this is a dry run. The reply says whether a version would be added, and lists the services that would be
     updated.
     """
-    template: str | None = None
+    template: str | None = field(default=None, metadata=since(Feature.FILE_TEMPLATES, when=bool))
     """The new template driver, or None to keep the current one."""
-    driver: str | None = None
+    driver: str | None = field(default=None, metadata=since(Feature.SECRET_DRIVERS, when=bool))
     """The new secret driver, or None to keep the current one."""
 
 

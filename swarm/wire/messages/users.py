@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
+from swarm.model.features import Feature, since
 from swarm.model.ids import Instant
 from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole
 from swarm.runtime.message import Request
@@ -98,7 +99,7 @@ class WriteUser(Request[Invitation]):
     expires_s: float = 86400.0
     revokes: bool = False
     """Whether to revoke the user's existing logins and access tokens."""
-    quota: Quota | None = None
+    quota: Quota | None = field(default=None, metadata=since(Feature.ACCESS_CONTROL))
     """The user's new quota, which replaces the current quota entirely. To remove the quota, pass one without any limits."""
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
 from swarm.commands.compose.source.text import ComposeError
 from swarm.docker_api.fields.service import parse_service_spec, render_service_spec
 from swarm.model import versions
+from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.stacks import DeployStack
 from tests.commands.compose.test_export import round_trip
 from tests.commands.compose.test_syntax_variants import container, service, stack_of
 from tests.docker_api.fields.test_service import NAMES
@@ -33,8 +33,8 @@ def test_invalid_cpuset_is_refused(cpuset: str) -> None:
 def test_cpuset_needs_version_12_on_nodes_and_on_the_leader() -> None:
     stack = stack_of("services: {web: {image: nginx, cpuset: 0, privileged: true}}")
     assert versions.compute_spec_version(stack.services[0]) == 12
-    assert versions.compute_message_version(SimpleNamespace(spec=stack.services[0])) == 12
-    assert versions.compute_message_version(SimpleNamespace(declaration=stack.to_declaration())) == 12
+    assert versions.compute_message_version(CreateService(stack.services[0])) == 12
+    assert versions.compute_message_version(DeployStack(stack.to_declaration())) == 12
     assert versions.compute_spec_version(service("cpuset: ''")) < 12
 
 
