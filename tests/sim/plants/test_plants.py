@@ -1,4 +1,4 @@
-"""Tests that the quick planted bugs are found (`make plants` runs all of them), and tests the simulator's command line."""
+"""Tests the search for planted bugs, which `make plants` runs, and the simulator's command line."""
 
 from __future__ import annotations
 
@@ -34,35 +34,6 @@ def test_every_plant_matches_the_signature_it_replaces(name: str) -> None:
 
 
 SEEDS = [str(number) for number in range(1, 11)]
-LONG = {
-    "any-controller-will-do",
-    "any-slot-will-do",
-    "comes-back-without-asking-all",
-    "data-key-forgotten-early",
-    "idle-tasks-go-at-once",
-    "missed-runs-are-caught-up",
-    "new-leader-lowers-at-once",
-    "new-leader-starts-nothing",
-    "new-leader-trusts-silence",
-    "new-lock-not-followed",
-    "next-node-does-not-wait",
-    "old-key-withdrawn-early",
-    "old-records-are-believed",
-    "root-dropped-too-early",
-    "set-back-clock-repeats",
-    "silence-counts-as-idle",
-    "tunnels-end-with-a-restart",
-    "votes-twice",
-}
-"""The plants whose scenarios take at least two seconds of CPU time each, 110 seconds in total."""
-QUICK = (*sorted(STORIES.keys() - LONG), "acknowledged-before-durable", "follower-skips-an-entry", "status-goes-back")
-
-
-@pytest.mark.parametrize("name", QUICK)
-def test_planted_bug_is_found(name: str) -> None:
-    seeds, by = count_seeds_to_find(name, Setting(3, 2, 1.0), SEEDS)
-    assert seeds, f"not found in {len(SEEDS)} seeds"
-    assert by
 
 
 def test_checkers_report_every_leader_actor_that_outlives_its_term() -> None:
