@@ -13,6 +13,7 @@ PYTEST_ARGS ?=
 TESTERS ?= 6
 SEEDS ?= 200
 FEATURES ?= random
+PLANTS ?= all
 JOBS ?= 2
 MINUTES ?= 10
 # The tests that `coverage` runs, in two processes.
@@ -80,7 +81,7 @@ fuzz: $(STAMP)
 
 # Every bug that is planted on purpose must be found, and the seed that finds it must pass without it.
 plants: $(STAMP)
-	$(BIN)/python -m tests.sim --plant all --nodes 3,2 --minutes 1 --jobs $(JOBS)
+	$(BIN)/python -m tests.sim --plant $(PLANTS) --nodes 3,2 --minutes 1 --jobs $(JOBS)
 
 chaos: $(STAMP)
 	$(BIN)/python -m pytest tests/chaos/test_random.py --chaos-minutes $(MINUTES)

@@ -21,8 +21,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
 from tests import missing_tools, order, warm
+from tests.ci.progress import ProgressReporter
+from tests.ci.setup_retries import SetupRetrier
 from tests.needs import NeedsPlugin
-from tests.second_try import RetryReporter
 
 TESTDATA = Path(__file__).parent / "testdata"
 SEPARATOR = "----"
@@ -171,8 +172,9 @@ def pytest_configure(config: pytest.Config) -> None:
             signal.signal(number, default)
     config.pluginmanager.register(NeedsPlugin(filter(None, config.getoption("--require").split(","))))
     missing_tools.register_plugins(config)
-    if config.getoption("reruns", 0) and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(RetryReporter(config))
+    if logs := os.environ.get("SWARM_CI_LOGS"):
+        config.pluginmanager.register(ProgressReporter(config))
+        config.pluginmanager.register(SetupRetrier(Path(logs)))
 
 
 # --- a real Docker Engine -----------------------------------------------------------------------------------------------

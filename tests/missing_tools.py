@@ -1,7 +1,7 @@
 """Finds tests that fail as root when a tool is missing that they did not declare: `python -m tests.missing_tools TRACE`.
 
 Running every test once per tool would take hours. But a test can only miss a tool that it runs, and it is skipped without a tool
-that it declares. So `.ci/run` records which tools each test runs, and repeats only the remaining combinations:
+that it declares. So `.ci/full` records which tools each test runs, and repeats only the remaining combinations:
 
 1. The run without root lists the tests that may do more as root (`SWARM_ROOT_TESTS_TO`): those that were skipped, have an
    optional need, or tried to run one of `PRIVILEGED_PROGRAMS`.

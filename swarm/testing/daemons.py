@@ -28,6 +28,8 @@ from swarm.ports.storage.task_files import list_task_file_roots
 
 COMMAND_TIMEOUT_S = 180.0
 """Seconds after which a command is considered hung and is killed."""
+_KEPT_LOG_CHARS = 20_000
+"""How much of a daemon's log a failure shows: enough for its start and several elections."""
 
 
 def run_command(
@@ -184,11 +186,19 @@ def _remove_proxies(directory: Path) -> None:
 
 @contextmanager
 def local_cluster() -> Iterator[LocalCluster]:
-    """Yield an empty cluster in a temporary directory. On exit, kill every process started in it and delete its files."""
+    """Yield an empty cluster in a temporary directory. On exit, kill every process started in it and delete its files.
+
+    An exception that leaves the block gets the end of each daemon's log as a note.
+    """
     directory = Path(tempfile.mkdtemp(prefix="swarm-local-"))
     cluster = LocalCluster(directory)
     try:
         yield cluster
+    except Exception as error:
+        for path in sorted(directory.glob("*/swarm.log")):
+            with suppress(OSError):
+                error.add_note(f"--- log of {path.parent.name}\n{cluster.log(path.parent.name)[-_KEPT_LOG_CHARS:]}")
+        raise
     finally:
         wait_until(
             lambda: not _kill_processes(cluster.task_pids()), f"all processes started in {directory} have exited"

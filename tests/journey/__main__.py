@@ -2,6 +2,7 @@
 
     python -m tests.journey              # both, side by side
     python -m tests.journey tutorial     # or readme
+    python -m tests.journey --build-only # only fill the cache
 
 Requires root, debootstrap, iproute2, and the tools that `make package` needs. SWARM_LAB names the directory that caches
 what is built, and keeps the transcript and the logs of the last run.
@@ -79,4 +80,5 @@ def main(artifacts: Artifacts, titles: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(Artifacts(Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "journey"), sys.argv[1:] or list(JOURNEYS))
+    selected = [] if sys.argv[1:] == ["--build-only"] else sys.argv[1:] or list(JOURNEYS)
+    main(Artifacts(Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "journey"), selected)
