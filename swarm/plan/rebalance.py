@@ -34,6 +34,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_d
 from swarm.plan.scheduler.sidecars import get_network_owner
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.local_state import list_local_state, list_untracked_state
+from swarm.plan.volumes.ties import TieFinder, TieStrength
 
 REBALANCE_MOVES_MAX = 1_000
 """The maximum number of task moves in one rebalancing plan."""
@@ -184,12 +185,14 @@ def _find_next_move(
     if target is None:
         return None
     movable: dict[NodeId, Task] = {}
+    ties = TieFinder(view, spec, service.id)
     for task in view.tasks_of_service(service.id):
         # `can_rebalance` checked only the current spec. The task may have an older one, and its image may declare volumes.
         if (
             task.id not in moved_task_ids
             and task.is_up
             and (is_named or not list_local_state(view.spec_of(task) or spec, task))
+            and not any(not is_named or tie.strength is TieStrength.REQUIRED for tie in ties.list_ties(task.slot))
         ):
             movable[task.node_id] = task  # the newest task on the node has the least work to lose
     for source in sorted(movable.keys() & loads.keys(), key=lambda id: (loads[id], id), reverse=True):

@@ -14,6 +14,7 @@ from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 from swarm.model.store.csi_volume_table import CsiVolumeTable
 from swarm.model.volumes.mounts import (
     expand_volume_names,
+    find_bind_sources,
     find_candidate_slots,
     find_local_volumes,
     has_only_slot_and_service_placeholders,
@@ -26,6 +27,8 @@ class VolumeTable:
     """The table of all local volumes whose location the cluster tracks."""
 
     __slots__ = (
+        "_all_sidecars",
+        "_bind_consumers",
         "_consumers",
         "_consumers_by_name_stem",
         "_sidecar_consumers",
@@ -54,6 +57,10 @@ class VolumeTable:
         """The revisions of sidecar services that mount volumes. They are indexed by the lowercase name of the service
         whose network the sidecar shares.
         """
+        self._all_sidecars: ConsumerIndex[str] = {}
+        """An index like `_sidecar_consumers` that also has the sidecars without named volumes."""
+        self._bind_consumers: ConsumerIndex[tuple[str, bool]] = {}
+        """The revisions that bind a data path, by the path and whether they may write to it."""
         self.of_drivers = CsiVolumeTable()
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -112,6 +119,17 @@ class VolumeTable:
         """
         return self._sidecar_consumers.get(service.casefold(), {}).values()
 
+    def list_all_sidecar_revisions(self, service: str) -> list[Revision]:
+        """Return the stored revisions that share this service's network, whatever they mount, sorted by store key."""
+        return [revision for _, revision in sorted(self._all_sidecars.get(service.casefold(), {}).items())]
+
+    def list_bind_revisions(self, path: str, *, writers_only: bool) -> list[Revision]:
+        """Return the stored revisions that bind this normalized path, writers first and then sorted by store key."""
+        groups = [
+            self._bind_consumers.get((path, writes), {}) for writes in ([True] if writers_only else [True, False])
+        ]
+        return [group[key] for group in groups for key in sorted(group)]
+
     # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put(self, before: Volume | None, after: Volume | None) -> None:
         """Insert, replace or remove a volume."""
@@ -123,6 +141,10 @@ class VolumeTable:
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
         self.of_drivers.put_revision(revision, is_stored=is_stored)
         sources, runtime = find_local_volumes(revision.spec), revision.spec.task.runtime
+        if type(runtime) is ContainerSpec:
+            binds, owner = find_bind_sources(revision.spec), runtime.isolation.sidecar_target.casefold()
+            update_consumer_index(self._bind_consumers, binds.items(), revision, is_stored=is_stored)
+            update_consumer_index(self._all_sidecars, [owner] if owner else [], revision, is_stored=is_stored)
         if sources and type(runtime) is ContainerSpec:
             update_consumer_index(self._consumers, sources, revision, is_stored=is_stored)
             templates = [source for source in sources if "{{" in source]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from pathlib import PurePosixPath
+from posixpath import normpath
 
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.specs import (
@@ -107,10 +108,7 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
     # The node expands the sources within one budget too, so a task whose names exceed it here can never start.
     sources_by_name, budget = dict[str, str](), ExpansionBudget()
     for source in sorted(find_local_volumes(spec)):
-        values: dict[str, TemplateValue] = {
-            "Service": {"ID": str(service_id), "Name": spec.name, "Labels": dict(spec.labels)},
-            "Task": {"Slot": spec.format_task_suffix(slot, "")},
-        }
+        values = _build_slot_values(spec, service_id, slot)
         # Node and task placeholders have no value here, so they raise, which skips the volume.
         with suppress(TemplateError):
             name = expand_template(source, values, budget=budget)
@@ -118,6 +116,34 @@ def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) ->
             if len(name) <= PATH_LENGTH_MAX or name == source:
                 sources_by_name[name] = source
     return sources_by_name
+
+
+def expand_slot_source(source: str, spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> str:
+    """Return a mount's source as every task of a slot sees it, or an empty string if it depends on the node or task."""
+    try:
+        return expand_template(source, _build_slot_values(spec, service_id, slot))
+    except TemplateError:
+        return ""
+
+
+def _build_slot_values(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> dict[str, TemplateValue]:
+    return {
+        "Service": {"ID": str(service_id), "Name": spec.name, "Labels": dict(spec.labels)},
+        "Task": {"Slot": spec.format_task_suffix(slot, "")},
+    }
+
+
+def find_bind_sources(spec: ServiceSpec) -> dict[str, bool]:
+    """Return the normalized data paths that all of the service's tasks bind, each with whether any mount of it is
+    writable. The result is empty for a global service.
+    """
+    runtime, sources = spec.task.runtime, dict[str, bool]()
+    if type(runtime) is ContainerSpec and not isinstance(spec.mode, Global | GlobalJob):
+        for mount in runtime.mounts:
+            if mount.type is MountType.BIND and "{{" not in mount.source and is_data_path(mount.source):
+                path = normpath(mount.source)
+                sources[path] = sources.get(path, False) or not mount.read_only
+    return sources
 
 
 def has_only_slot_and_service_placeholders(source: str) -> bool:

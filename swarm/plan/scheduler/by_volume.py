@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.model.ids import NodeId
+from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskOrigin, TaskState, UpdateOrder, UpdateState
@@ -15,6 +15,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.scheduler.by_tie import NodeFit, awaits_exclusive_predecessor, compute_tie_affinity
 from swarm.plan.scheduler.filters import describe_filter_failure, find_first_failure, is_ready
 from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task, find_exclusive_one_off_task
@@ -27,6 +28,7 @@ from swarm.plan.volumes.placement import (
     is_stopped_by_aborted_move,
     list_slot_volumes,
 )
+from swarm.plan.volumes.ties import TieFinder
 
 VolumeClaims: TypeAlias = "dict[str, set[NodeId]]"
 """A map from each volume to the nodes that its consumers have been assigned to in the current plan."""
@@ -34,23 +36,31 @@ _ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, U
 
 
 def group_by_affinity(
-    view: StoreView, service: Service, spec: ServiceSpec, tasks: Iterable[Task], claims: VolumeClaims
+    view: StoreView,
+    service: Service,
+    spec: ServiceSpec,
+    tasks: Iterable[Task],
+    claims: VolumeClaims,
+    assignments: Mapping[TaskId, NodeId] | None = None,
 ) -> Iterator[tuple[list[Task], VolumeAffinity | None]]:
     """Split `tasks` into groups whose tasks may run on the same nodes, and yield each group with its node affinity.
 
     Each affinity is computed lazily, so that it takes into account the volume claims recorded while placing the
-    previous group.
+    previous group. `assignments` holds the scheduler's decisions that are not stored yet.
     """
     if one_off := find_exclusive_one_off_task(view, service.id):
         text = f"waiting for {describe_one_off_task(view, one_off)} to finish (--at-most-one)"
         yield list(tasks), VolumeAffinity(frozenset(), text)
         return
     parts: dict[tuple[tuple[str, ...], frozenset[NodeId], str], list[Task]] = {}
-    for task in tasks:
+    finder, tasks = TieFinder(view, spec, service.id, assignments), list(tasks)
+    ties = {task.id: finder.list_ties(task.slot) for task in tasks}
+    # Tied tasks come first, so that the others neither take their room nor crowd their nodes.
+    for task in sorted(tasks, key=lambda task: not ties[task.id]):
         names = tuple([volume.name for volume in list_slot_volumes(spec, service.id, task.slot)])
-        in_use = _find_nodes_used_by_slot(view, service, task) if names else frozenset()
+        in_use = _find_nodes_used_by_slot(view, service, task) if names or ties[task.id] else frozenset()
         is_alone = get_network_owner(spec) or find_csi_mounts(spec) or view.volumes.get_sidecar_revisions(spec.name)
-        parts.setdefault((names, in_use, task.id if is_alone else ""), []).append(task)
+        parts.setdefault((names, in_use, task.id if is_alone or ties[task.id] else ""), []).append(task)
     for (_, in_use, _), part in parts.items():
         slot = part[0].slot
         affinity = intersect_affinities(
@@ -60,6 +70,13 @@ def group_by_affinity(
             intersect_affinities(affinity, compute_network_owner_affinity(view, spec, slot)),
             compute_csi_affinity(view, spec, part[0], claims),
         )
+        if tied := compute_tie_affinity(view, spec, part[0], ties[part[0].id], affinity):
+            affinity = intersect_affinities(affinity, tied[0])
+            if tied[1] not in (NodeFit.BESIDE, NodeFit.INSTEAD):
+                yield part, affinity  # the task waits for the node, which is the reason to show
+                continue
+        if any(awaits_exclusive_predecessor(view, task) for task in part):
+            affinity = VolumeAffinity(frozenset(), "waiting for the previous task to stop (--at-most-one)")
         if affinity is not None and in_use & affinity.nodes:
             affinity = evolve(
                 affinity,
@@ -75,7 +92,7 @@ def intersect_affinities(first: VolumeAffinity | None, second: VolumeAffinity | 
     if first is None or second is None:
         return first or second
     nodes, text = first.nodes & second.nodes, f"{first.text}; {second.text}"
-    return VolumeAffinity(nodes, text, second.elsewhere, remedy=second.remedy, allows_drained=first.allows_drained)
+    return evolve(second, nodes=nodes, text=text, names=(), allows_drained=first.allows_drained)
 
 
 def _find_nodes_used_by_slot(view: StoreView, service: Service, task: Task) -> frozenset[NodeId]:
@@ -142,5 +159,6 @@ def describe_affinity_failure(
                 f"{format_node_name(view, id)} {describe_filter_failure(failed, anywhere, capacity, replicas)}"
             )
     if len(reasons) == 1:
-        return f"{affinity.text}, which {reasons[0].partition(' ')[2]}"
+        remedy = f"; {affinity.remedy}" if affinity.is_tie and affinity.remedy else ""
+        return f"{affinity.text}, which {reasons[0].partition(' ')[2]}{remedy}"
     return f"{affinity.text}: {'; '.join(reasons)}" if reasons else affinity.text

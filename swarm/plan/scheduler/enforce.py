@@ -32,6 +32,7 @@ from swarm.plan.formatting import format_cores, format_size
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
 from swarm.plan.scheduler.filters import has_scheduling_change
+from swarm.plan.volumes.ties import find_required_tie
 
 REJECTION_MESSAGE = "rejected by the constraint enforcer"
 PLACEMENT_RACE_WINDOW_S = 60.0
@@ -175,7 +176,8 @@ def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view:
     except ConstraintError:
         # A malformed constraint is no reason to stop a running task. The scheduler reports it for pending tasks.
         return ""
-    if not failing:
+    # A database keeps running if no other node has its data, because its replacement could not be placed.
+    if not failing or (task.is_up and find_required_tie(view, task) is not None):
         return ""
     return "the node no longer meets these constraints: " + ", ".join(constraint.text for constraint in failing)
 

@@ -10,9 +10,10 @@ from attrs import evolve
 from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import COMPLETE, PENDING
 from swarm.plan.scheduler import report
+from swarm.plan.scheduler.by_tie import awaits_exclusive_predecessor
 from swarm.plan.scheduler.by_volume import describe_affinity_failure, group_by_affinity, record_volume_claims
 from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.memory import AffinityScan, PendingGroup
@@ -24,6 +25,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import get_network_owner, has_node_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
 from swarm.plan.volumes.placement import VolumeAffinity
+from swarm.plan.volumes.ties import TieFinder
 
 PENDING_REASON_UPDATE_INTERVAL_S = 1.0
 """The minimum number of seconds between updates to the reason why a blocked group is pending."""
@@ -44,7 +46,7 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
     if revision is None or service is None:
         memory.forget(key)
         return True
-    if has_node_affinity(view, revision.spec):
+    if has_node_affinity(view, revision.spec) or group.scan or _has_tied_task(scheduler_run, group, revision.spec):
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
     if find_exclusive_one_off_task(view, service.id):  # `group_by_affinity` then allows no node
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
@@ -67,6 +69,16 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
     return _mark_group_blocked(scheduler_run, key, group, pour)
 
 
+def _has_tied_task(scheduler_run: SchedulerRun, group: PendingGroup, spec: ServiceSpec) -> bool:
+    """Return whether untracked state may restrict one of the tasks that this plan would place."""
+    view = scheduler_run.view
+    if type(spec.task.runtime) is not ContainerSpec:
+        return False
+    finder = TieFinder(view, spec, group.service_id, scheduler_run.memory.in_flight)
+    tasks = filter(None, map(view.task, group.list_next_tasks(scheduler_run.changes_left)))
+    return any(finder.list_ties(task.slot) or awaits_exclusive_predecessor(view, task) for task in tasks)
+
+
 def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
     """Assign tasks that are tied to specific nodes, for example by their volumes.
 
@@ -87,14 +99,16 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
     waiting = _filter_pending_tasks(scheduler_run, group, [id for id in ids if id in group.tasks])
     for id in {*ids} - {task.id for task in waiting}:
         del scan.left[id]
-    for tasks, affinity in group_by_affinity(view, service, spec, waiting, scheduler_run.claims):
+    for tasks, affinity in group_by_affinity(view, service, spec, waiting, scheduler_run.claims, memory.in_flight):
         pour = prepare_placer(scheduler_run, memory.get_demand(spec, view), affinity, node_counts)
         if pour is None:
             return False
         placed = _assign_tasks(scheduler_run, group, tasks, pour)
         for task in tasks[:placed]:
             record_volume_claims(view, scheduler_run.claims, service, spec, task, memory.in_flight[task.id])
-        if placed < len(tasks) and scan.may_explain:
+        if placed < len(tasks) and affinity and affinity.is_tie and affinity.nodes & {*memory.in_flight.values()}:
+            memory.wakeups += 1  # the tie was judged without this plan's assignments, so scan again
+        elif placed < len(tasks) and scan.may_explain:
             blocked = () if affinity else report.summarize_blocked_nodes(pour)
             error = (
                 describe_affinity_failure(view, affinity, pour.demand, memory.fleet, service)

@@ -334,7 +334,9 @@ class SchedulerMemory:
         if _list_gpu_vendors(before) != _list_gpu_vendors(after):
             # The cluster's default GPU vendor may have changed, which affects the tasks that wait for other nodes too.
             return {key: None for id in (node.id, *self.waiting) for key in self._requeue_waiting_tasks(id)}
-        return () if after is None else self._requeue_waiting_tasks(node.id)
+        if after is None:  # a slot that was tied to the node may now run elsewhere
+            return (RETRY_BLOCKED_GROUPS_KEY,) if self.blocked else ()
+        return self._requeue_waiting_tasks(node.id)
 
     def handle_service_removal(self, id: ServiceId) -> None:
         """Clear the flag that marks a removed service's task history as loaded. The service's pending tasks are removed

@@ -19,6 +19,7 @@ from swarm.plan.scheduler.pools import NodePool
 from swarm.plan.scheduler.requirements import NodeRequirements
 from swarm.plan.scheduler.sidecars import has_node_affinity
 from swarm.plan.scheduler.turn import SchedulerRun, new_assign
+from swarm.plan.volumes.ties import may_tie_first_task
 
 
 def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[str]:
@@ -47,6 +48,7 @@ def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[s
             or spec.routes
             or key in failures
             or has_node_affinity(scheduler_run.view, spec)
+            or may_tie_first_task(scheduler_run.view, spec)
         ):
             unplaced.append(key)
             continue

@@ -17,6 +17,7 @@ from swarm.plan.services.successor import (
     make_task_creation_change,
 )
 from swarm.plan.volumes.placement import is_on_sole_primary
+from swarm.plan.volumes.ties import NodeTie, describe_tied_data, find_required_tie, format_release_advice
 
 
 def must_leave_node(ctx: ServiceContext, task: Task) -> bool:
@@ -63,6 +64,9 @@ def replace_moving_tasks(
                     repair.stop(task, code, f"{cause}; {error}")
                 else:
                     repair.mark_waiting(task, f"{cause}; keeps running: {error}")
+        elif tie := _find_drain_obstacle(ctx, task):
+            advice = format_release_advice(ctx.view, tie, ctx.spec.name)
+            repair.mark_waiting(task, f"{cause}; keeps running: {describe_tied_data(tie)} cannot be moved; {advice}")
         elif is_move_forbidden(ctx, task) and not is_marked_for_rebalance(task):
             handle_unmovable_task(ctx, task, "replaced", repair)
         elif (is_alone := ctx.spec_of(task).at_most_one or ctx.spec.at_most_one) and _must_wait_for_volume_move(
@@ -102,6 +106,12 @@ def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *
     repair.changes.append(new)
     if stop_immediately:
         repair.stop(task, code, f"{where}; {shorten_id(new.object.id)} takes its place")
+
+
+def _find_drain_obstacle(ctx: ServiceContext, task: Task) -> NodeTie | None:
+    """Return the tie that keeps a running task on its drained node, or None."""
+    is_drained = ctx.get_task_node_condition(task) is NodeCondition.DRAINED and not ctx.is_force_drained(task.node_id)
+    return find_required_tie(ctx.view, task) if is_drained and task.is_up else None
 
 
 def _must_wait_for_volume_move(ctx: ServiceContext, task: Task) -> bool:

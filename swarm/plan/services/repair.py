@@ -20,6 +20,7 @@ from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState, UpdateOrder
+from swarm.plan.scheduler.by_tie import awaits_exclusive_predecessor, must_outlast_placement
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
 from swarm.plan.services.readiness import await_image
@@ -258,7 +259,13 @@ def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], r
     """Return True if `step` is the new task of an update that has become stop-first, and the old tasks may stop for it
     now. If the step's image must be pulled first, add that request to `repair`.
     """
-    if step.origin is not TaskOrigin.UPDATE or ctx.update_config.order is not UpdateOrder.STOP_FIRST:
+    running = [] if step.node_id else [task for task in old_tasks if task.is_up]
+    starts_first = ctx.update_config.order is not UpdateOrder.STOP_FIRST and not awaits_exclusive_predecessor(
+        ctx.view, step
+    )
+    if step.origin is not TaskOrigin.UPDATE or must_outlast_placement(
+        ctx.view, ctx.spec, running, starts_first=starts_first
+    ):
         return False
     if ctx.awaits_dependencies:
         return False

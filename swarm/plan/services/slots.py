@@ -27,6 +27,7 @@ from swarm.plan.slices import Slices
 from swarm.plan.volumes.directories import find_data_node
 from swarm.plan.volumes.local_state import list_local_state
 from swarm.plan.volumes.placement import has_task_ever_run, list_slot_volumes
+from swarm.plan.volumes.ties import TieFinder, TieStrength
 
 SLOTS_RANKED_PER_TURN_MAX = 20_000
 """The maximum number of slots ranked for removal in one turn, which takes about 5 ms."""
@@ -134,13 +135,15 @@ class OriginalDataClaim(IntEnum):
     NONE = 0
     HAS_STATE = 1
     """The slot's tasks have written node-local state. Among such slots, the slot with the lowest number is the oldest."""
-    AWAITS_ORIGINAL = 2
+    HAS_REQUIRED_TIE = 2
+    """The slot has a database outside of tracked volumes. Its node's report proves that even without a task history."""
+    AWAITS_ORIGINAL = 3
     """The slot's task is unassigned, and may be waiting for the node with the original data. The slot is not known to
     have run on any other node.
     """
-    RETURNS_TO_ORIGINAL = 3
+    RETURNS_TO_ORIGINAL = 4
     """The slot's task is unassigned, and its predecessor ran on the node with the original data."""
-    ON_ORIGINAL = 4
+    ON_ORIGINAL = 5
 
 
 @frozen
@@ -172,7 +175,10 @@ def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_task
     history, oldest first.
     """
     stateful = [task for task in tasks if list_local_state(ctx.spec_of(task), task)]
-    if not stateful:
+    slot = current_tasks[0].slot
+    is_reported = bool(ctx.view.data_mounts.list_for_slot(ctx.spec.name, slot))
+    ties = TieFinder(ctx.view, ctx.spec, ctx.service.id).list_own_ties(slot) if is_reported else []
+    if not stateful and not ties:
         return OriginalDataClaim.NONE
     writers = [task for task in stateful if has_task_ever_run(task)]
     if originals := _find_original_data_nodes(ctx, current_tasks[0]):
@@ -183,7 +189,9 @@ def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_task
                 return OriginalDataClaim.AWAITS_ORIGINAL
             if writers[-1].node_id in originals:
                 return OriginalDataClaim.RETURNS_TO_ORIGINAL
-    return OriginalDataClaim.HAS_STATE if writers else OriginalDataClaim.NONE
+    if any(tie.strength is TieStrength.REQUIRED for tie in ties):
+        return OriginalDataClaim.HAS_REQUIRED_TIE
+    return OriginalDataClaim.HAS_STATE if writers or ties else OriginalDataClaim.NONE
 
 
 def _find_original_data_nodes(ctx: ServiceContext, task: Task) -> set[NodeId]:

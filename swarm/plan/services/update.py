@@ -37,6 +37,7 @@ from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
 from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
 from swarm.plan.ingress.rollback import keep_contested_hosts
+from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.readiness import await_image, find_failed_prefetch
@@ -236,7 +237,8 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
     starts_first = ctx.update_config.order is UpdateOrder.START_FIRST and not any(
         ctx.spec_of(task).at_most_one for task in running
     )
-    kept_task = select_task_to_keep(running) if starts_first else None
+    is_kept = must_outlast_placement(ctx.view, ctx.spec, running, starts_first=starts_first)
+    kept_task = select_task_to_keep(running) if is_kept else None
     leaving = [task for task in slot.live if task is not kept_task]
     if (requests := await_image(ctx, leaving)) is not None:
         return requests

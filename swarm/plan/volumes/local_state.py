@@ -12,7 +12,7 @@ leave, what-if and drill) must ask it instead of inspecting mounts, so that they
     any volume with `volume-home=any`               no: the user has declared it disposable
 
 The cluster tracks and migrates only some of this state (the store's `Volume`s). The rest is "untracked": it stays behind
-when the task moves.
+when the task moves, so it ties the task's slot to its node (`ties.py`).
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ class LocalStateKind(StrEnum):
     ANONYMOUS_VOLUME = "anonymous volume"
     IMAGE_VOLUME = "image volume"
     BIND_MOUNT = "bind mount"
+    LOOPBACK_PORT = "loopback port"
 
 
 @frozen
@@ -78,7 +79,7 @@ def list_local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalS
     runtime = spec.task.runtime
     if type(runtime) is not ContainerSpec:
         return []
-    states = [state for mount in runtime.mounts if (state := _classify_mount(mount)) is not None]
+    states = [state for mount in runtime.mounts if (state := classify_mount(mount)) is not None]
     if task is not None:
         states += [LocalState(LocalStateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
     if states and isinstance(spec.mode, ReplicatedJob | GlobalJob):
@@ -96,7 +97,14 @@ def list_untracked_state(view: StoreView, task: Task) -> list[LocalState]:
     return [state for state in states if state.name not in tracked]
 
 
-def _classify_mount(mount: Mount) -> LocalState | None:
+def list_loopback_ports(spec: ServiceSpec) -> list[LocalState]:
+    """Return the ports that only programs on the task's node can reach. They hold no data, but their clients stay behind."""
+    ports = [port for port in spec.ports if port.address.startswith("127.") or port.address == "::1"]
+    return [LocalState(LocalStateKind.LOOPBACK_PORT, str(port.published or port.target)) for port in ports]
+
+
+def classify_mount(mount: Mount) -> LocalState | None:
+    """Return the node-local state of one mount, or None if it has none."""
     if mount.type is MountType.BIND:
         return _classify_bind(mount, mount.source)
     if (

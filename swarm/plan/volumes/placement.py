@@ -57,6 +57,8 @@ class VolumeAffinity:
     """The action that the operator should take, or an empty string if the operator only has to wait."""
     allows_drained: bool = False
     """Whether the task may start on one of `nodes` although it is drained. See `is_stopped_by_aborted_move`."""
+    is_tie: bool = False
+    """Whether untracked state causes the restriction. See `ties.py`."""
 
 
 @frozen

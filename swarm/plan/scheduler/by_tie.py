@@ -1,0 +1,136 @@
+"""Decides which of a slot's ties (`plan/volumes/ties.py`) its next task obeys. Pure.
+
+The scheduler uses the answer to place the task, and an update uses it to decide when the slot's old task may stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from enum import Enum, auto
+
+from swarm.model.ids import ServiceId
+from swarm.model.objects import Node, Task
+from swarm.model.placement_reasons import ReasonCode
+from swarm.model.specs import ServiceSpec
+from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.plan.nodes.leases import get_strictest_spec
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
+from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
+from swarm.plan.scheduler.sidecars import has_node_affinity
+from swarm.plan.volumes.placement import VolumeAffinity
+from swarm.plan.volumes.ties import NodeTie, TieStrength, describe_tied_data, format_release_advice, list_task_ties
+
+
+class NodeFit(Enum):
+    """Whether a slot's next task fits on a node."""
+
+    BESIDE = auto()
+    """It fits now."""
+    INSTEAD = auto()
+    """It fits once the slot's other tasks have stopped."""
+    NO_ROOM = auto()
+    RECONNECTING = auto()
+    """The node is not connected, but has not been declared down, as during a reboot or after an election."""
+    UNSUITABLE = auto()
+
+
+def compute_tie_affinity(
+    view: StoreView, spec: ServiceSpec, task: Task, ties: Iterable[NodeTie], volumes: VolumeAffinity | None
+) -> tuple[VolumeAffinity, NodeFit] | None:
+    """Return the affinity of the first tie that a pending task obeys, and how the task fits on that node. Return None if
+    it obeys none. `volumes` is the affinity of its tracked volumes, which overrides all ties but a required one.
+    """
+    others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.id != task.id]
+    for tie in ties:
+        node = view.node(tie.node_id)
+        if node is None:
+            continue
+        if volumes is not None and tie.strength is not TieStrength.REQUIRED and len(volumes.nodes) <= 1:
+            continue  # there is nothing to choose
+        fit = _check_fit(view, spec, task.service_id, node, others)
+        is_allowed = volumes is None or node.id in volumes.nodes
+        if tie.strength is TieStrength.REQUIRED or (is_allowed and _should_stay(task, tie, fit, others)):
+            affinity = VolumeAffinity(
+                frozenset({node.id}),
+                f"{describe_tied_data(tie)} is on {format_node_name(view, node.id)}",
+                "would start the task without its data",
+                remedy="" if fit is NodeFit.BESIDE and is_allowed else format_release_advice(view, tie, spec.name),
+                is_tie=True,
+            )
+            return affinity, fit
+    return None
+
+
+def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task]) -> bool:
+    """Return whether a task obeys a tie that is not required."""
+    on_node = [other for other in others if other.node_id == tie.node_id]
+    if any(other.is_live and other.has_reason(ReasonCode.SURPLUS) for other in on_node):
+        return False  # the user has named the service in a rebalance
+    is_firm = tie.strength is TieStrength.WHILE_AVAILABLE
+    if not is_firm and any(
+        it.status.state is TaskState.REJECTED and it.revision == task.revision for it in on_node[-1:]
+    ):
+        return False  # the node may lack the image or a bind source
+    if fit is NodeFit.RECONNECTING:
+        return task.origin not in (TaskOrigin.LOSS, TaskOrigin.DRAIN)
+    if fit is NodeFit.INSTEAD:  # only an update stops a live task to make room
+        return task.origin is TaskOrigin.UPDATE or not any(other.is_live and other.is_on_node for other in on_node)
+    return fit is NodeFit.BESIDE or (fit is NodeFit.NO_ROOM and is_firm)
+
+
+def _check_fit(
+    view: StoreView, spec: ServiceSpec, service_id: ServiceId, node: Node, slot_tasks: Iterable[Task]
+) -> NodeFit:
+    demand, usage = _build_demand(view, spec), view.get_node_usage(node.id)
+    if node.status.state in (NodeState.UNKNOWN, NodeState.DISCONNECTED):
+        is_wanted = node.spec.availability is Availability.ACTIVE and demand.need.matcher.matches(node)
+        return NodeFit.RECONNECTING if is_wanted else NodeFit.UNSUITABLE
+    # A node gets its addresses moments after the first network is created.
+    if find_static_failure(demand.need, node) not in (None, Filter.ADDRESSES):
+        return NodeFit.UNSUITABLE
+    capacity, replicas = NodeCapacity(0, node, usage), usage.active_by_service.get(service_id, 0)
+    if find_capacity_failure(demand, capacity, replicas) is None:
+        return NodeFit.BESIDE
+    for task in slot_tasks:
+        if task.node_id == node.id and task.is_on_node and (old_spec := view.spec_of(task)) is not None:
+            held = _build_demand(view, old_spec)
+            capacity.release(held.need, held.ports, task.generic)
+            replicas -= task.is_live
+    return NodeFit.INSTEAD if find_capacity_failure(demand, capacity, replicas) is None else NodeFit.NO_ROOM
+
+
+def _build_demand(view: StoreView, spec: ServiceSpec) -> PlacementDemand:
+    return build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
+
+
+def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable[Task], *, starts_first: bool) -> bool:
+    """Return whether a slot's running task keeps running when an update to `spec` creates its successor.
+
+    The update order (`starts_first`) decides, unless the successor is tied to the task's node. If it fits there only in
+    place of the task, the task stops first. If it has to wait for that node, stopping the task would gain nothing.
+    """
+    for task in running:
+        ties, node = list_task_ties(view, task), view.node(task.node_id)
+        if not ties or node is None:
+            continue
+        fit = _check_fit(view, spec, task.service_id, node, view.slots_of_service(task.service_id).get(task.slot, ()))
+        if fit is NodeFit.INSTEAD:
+            return False
+        waits_for_room = fit is NodeFit.NO_ROOM and not has_node_affinity(view, spec)
+        waits_from = TieStrength.WHILE_AVAILABLE if waits_for_room else TieStrength.REQUIRED
+        if fit is not NodeFit.BESIDE and ties[0].strength >= waits_from:
+            return True
+    return starts_first
+
+
+def awaits_exclusive_predecessor(view: StoreView, task: Task) -> bool:
+    """Return whether an update's task must not be placed yet, because `must_outlast_placement` has left an at-most-one
+    task running in its slot. This holds even if the tie has ended since.
+    """
+    if task.origin is not TaskOrigin.UPDATE or task.desired is TaskState.READY:
+        return False
+    others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.is_on_node]
+    return any((spec := get_strictest_spec(view, other)) is not None and spec.at_most_one for other in others)

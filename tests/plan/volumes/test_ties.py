@@ -1,0 +1,215 @@
+"""Tests that a slot stays with the state that the cluster does not move."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarm.model.changes import Delete, Kind
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Placement, Port, UpdateConfig
+from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
+from swarm.model.volumes.inventory import DataMountKind
+from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.rebalance import find_rebalance_moves, start_task_move
+from swarm.plan.scheduler.enforce import find_unfit_tasks
+from swarm.plan.slices import run_to_completion
+from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, TARGET, TieWorld, make_spec, pin
+
+every_kind = pytest.mark.parametrize("kind", MOUNTS)
+ON_W2 = Placement(constraints=("node.hostname==w2",))
+
+
+def crash(world):
+    for task in world.running("db"):
+        world.report(task.id, TaskState.FAILED, exit_code=1)
+    world.pass_time(30)
+
+
+def roll_back(world):
+    world.update()
+    world.roll_back("db")
+    world.pass_time(30)
+
+
+def scale_to_zero_and_back(world):
+    for replicas in (0, 1):
+        world.scale(replicas, "db")
+        world.pass_time(30)
+
+
+def redeploy(world, name="db"):
+    spec = world.service("db").spec
+    world.remove("db")
+    world.pass_time(30)
+    world.create(evolve(spec, name=name))
+    world.pass_time(30)
+
+
+@every_kind
+@pytest.mark.parametrize("action", [TieWorld.update, crash, roll_back])
+def test_slot_stays_before_its_node_has_reported(kind, action):
+    world = TieWorld(kind, None)
+    action(world)
+    assert world.where() == list(world.wrote["db"]) == ["w1"]
+
+
+@every_kind
+@pytest.mark.parametrize("action", [scale_to_zero_and_back, redeploy])
+def test_slot_returns_to_its_files_without_a_task_history(kind, action):
+    world = TieWorld(kind, FILES)
+    action(world)
+    assert world.where() == ["w1"]
+
+
+@pytest.mark.parametrize(
+    "options", [{"kind": DataMountKind.IMAGE, "content": EMPTY}, {"is_shared": True}], ids=["empty", "network share"]
+)
+def test_slot_without_local_data_is_free(options):
+    world = TieWorld(**options)
+    world.update()
+    assert world.where() == ["w2"]
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+def test_loopback_port_stays_although_the_old_task_holds_it(order):
+    spec = make_spec(ports=(Port(80, 80, address="127.0.0.1"),), update=UpdateConfig(order=order))
+    world = TieWorld(content=None, spec=spec)
+    world.update()
+    assert (world.where(), world.update_state("db")) == (["w1"], UpdateState.COMPLETED)
+
+
+@every_kind
+@pytest.mark.parametrize("change", [{"availability": Availability.DRAIN}, {"state": NodeState.DOWN}])
+def test_files_hold_back_neither_a_drain_nor_a_failover(kind, change):
+    world = TieWorld(kind, FILES)
+    world.change_node(**change)
+    assert [task.node_id for task in world.live("db")] == ["w2"]
+    world.change_node(availability=Availability.ACTIVE, state=NodeState.READY)
+    world.update()
+    assert world.where() == ["w2"]  # the newer files are there now
+
+
+@every_kind
+def test_database_waits_for_its_lost_node(kind):
+    world = TieWorld(kind)
+    world.change_node(state=NodeState.DOWN)
+    assert list(world.wrote["db"]) == ["w1"]
+    assert "which is down; to give that data up" in world.error()
+
+
+@pytest.mark.parametrize("at_most_one", [False, True])
+def test_drain_leaves_a_database_running_until_it_is_given_up(at_most_one):
+    world = TieWorld(DataMountKind.IMAGE, spec=make_spec(at_most_one=at_most_one))
+    world.remove("load")
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == ["w1"]
+    assert f"the database in the image volume at {TARGET}" in str(compute_drain_progress(world.store, "w1").blocked)
+    world.update(runtime=ContainerSpec("1", mounts=(Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,)),)))
+    assert world.where() == ["w2"]
+
+
+@pytest.mark.parametrize("at_most_one", [False, True])
+@pytest.mark.parametrize("availability", [Availability.PAUSE, Availability.DRAIN])
+def test_update_stops_a_database_only_when_its_successor_can_be_placed(at_most_one, availability):
+    world = TieWorld(spec=make_spec(BIND, at_most_one=at_most_one))
+    (old,) = world.running("db")
+    world.change_node(availability=availability)
+    world.update()
+    assert world.task(old.id).is_up
+    world.change_node(availability=Availability.ACTIVE)
+    assert [(task.node_id, task.revision) for task in world.running("db")] == [("w1", 2)]
+
+
+def test_changed_constraint_leaves_a_database_running_under_a_new_leader():
+    world = TieWorld()
+    (old,) = world.running("db")
+    world.update(placement=ON_W2)
+    world.new_leader()
+    assert find_unfit_tasks(world.store.node("w1"), world.store) == []
+    world.pass_time(60)
+    assert world.task(old.id).is_up and "needs node.hostname" in world.error()
+
+
+def test_at_most_one_holds_when_the_tie_ends_during_a_held_update():
+    world = TieWorld(spec=make_spec(BIND, at_most_one=True))
+    world.update(placement=ON_W2)
+    world.commit(*[Delete(Kind.DATA_MOUNT, record.id) for record in world.store.data_mounts.all()])
+    world.settle()
+    assert [task.node_id for task in world.tasks("db") if task.is_on_node] == ["w1"]
+    world.pass_time(30)
+    assert world.where() == ["w2"]
+
+
+def test_renamed_service_waits_for_the_database_in_its_bind_source():
+    world = TieWorld()
+    world.change_node(availability=Availability.PAUSE)
+    redeploy(world, "postgres")
+    assert world.where("postgres") == []
+    world.change_node(availability=Availability.ACTIVE)
+    assert world.where("postgres") == ["w1"]
+
+
+def test_services_that_are_pinned_apart_may_use_the_same_path():
+    world = TieWorld()
+    world.create(pin(make_spec(BIND, name="standby"), "w2"))
+    world.run()
+    assert world.where("standby") == ["w2"]
+
+
+@pytest.mark.parametrize("read_only", [(False, False), (True, False), (False, True)])
+def test_new_services_with_one_bind_source_start_and_move_together(read_only):
+    world = TieWorld()
+    world.add_node("w3")
+    world.add_node("w4")
+    for name, flag in zip("ab", read_only, strict=True):
+        world.create(make_spec(evolve(BIND, source="/srv/uploads", read_only=flag), name=name))
+    world.run()
+    (first,) = world.where("a")
+    assert world.where("b") == [first]
+    world.change_node(first, availability=Availability.DRAIN)
+    assert world.where("a") == world.where("b") != [first]
+
+
+def test_replicas_with_one_bind_source_stay_spread():
+    world = TieWorld(content=FILES)
+    world.add_node("w3")
+    world.create(make_spec(BIND, name="web", replicas=3))
+    world.run()
+    before = {task.slot: task.node_id for task in world.running("web")}
+    world.update("web")
+    assert world.where("web") == ["w1", "w2", "w3"]
+    assert {task.slot: task.node_id for task in world.running("web")} == before
+
+
+@pytest.mark.parametrize(("content", "count"), [(DATABASE, 0), (FILES, 1)])
+def test_named_rebalance_moves_files_but_no_database(content, count):
+    world = TieWorld(content=content)
+    moves = run_to_completion(find_rebalance_moves(world.store, [world.service("db")], 5, is_named=True))
+    world.apply([start_task_move(move) for move in moves])
+    world.pass_time(30)
+    assert len(moves) == world.where().count("w2") == count
+
+
+ACTIONS = {
+    **{
+        it.__name__: it
+        for it in (TieWorld.update, TieWorld.new_leader, crash, roll_back, scale_to_zero_and_back, redeploy)
+    },
+    **{it.name: lambda world, it=it: world.change_node(availability=it) for it in Availability},
+    **{it.name: lambda world, it=it: world.change_node(state=it) for it in (NodeState.DOWN, NodeState.READY)},
+    "constraint": lambda world: world.update(placement=ON_W2),
+    "image": lambda world: world.update(runtime=evolve(world.service("db").spec.task.runtime, image="2")),
+}
+
+
+@given(st.sampled_from(list(MOUNTS)), st.booleans(), st.lists(st.sampled_from(list(ACTIONS)), max_size=6))
+def test_database_never_runs_elsewhere_and_always_comes_back(kind, at_most_one, actions):
+    world = TieWorld(kind, spec=make_spec(*MOUNTS[kind], at_most_one=at_most_one))
+    for name in actions:
+        ACTIONS[name](world)
+    world.update(placement=Placement())
+    world.change_node(availability=Availability.ACTIVE, state=NodeState.READY)
+    assert world.where() == list(world.wrote["db"]) == ["w1"]
+    assert world.running("db")[0].revision == world.service("db").revision
