@@ -20,6 +20,7 @@ from swarm.plan.requests import csi_volumes as csi_volume_requests
 from swarm.plan.requests import volume_directories
 from swarm.plan.requests import volumes as volume_requests
 from swarm.plan.requests.backup_status import add_backup_statuses
+from swarm.plan.requests.lookup import find_node
 from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -62,12 +63,21 @@ class VolumesApi(OperatorApiActor):
     # --- local volumes ---------------------------------------------------------------------------------------------
     @handles(api.UpdateVolume)
     def update_volume(self, request: api.UpdateVolume, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Transaction:
-            return volume_directories.set_primary_nodes(
-                view, request.name, request.homes, self._clock.now(), self._manager.entropy
-            )
+        author = self._get_author(turn)
 
-        self._write_local_volume(turn, request.name, decide)
+        async def scan_and_update() -> api.VolumeView:
+            before = await self._read_latest_view()
+            nodes = {find_node(before, name).id for name in request.homes}
+            scans = await self._scan_directories(nodes, request.name, wants_sizes=False)
+
+            async def decide(view: StoreView) -> tuple[Transaction, None]:
+                now, ids = self._clock.now(), self._manager.entropy
+                return volume_directories.set_primary_nodes(view, request.name, request.homes, now, ids, scans), None
+
+            await self._commit_with_retry(decide, author)
+            return volume_requests.find_local_volume_view(self._local_view(), request.name)
+
+        self.answer_in_job(turn, scan_and_update)
 
     @handles(api.SetVolumeReplication)
     def set_replication(self, request: api.SetVolumeReplication, turn: Turn[api.VolumeView]) -> None:

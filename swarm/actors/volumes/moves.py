@@ -21,6 +21,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.volumes.admission import admit_task
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
+from swarm.plan.volumes.first_use import UnmarkedVolumes
 from swarm.plan.volumes.migration import apply_copy_pass_report
 from swarm.plan.volumes.reconcile import apply_directory_report
 from swarm.plan.volumes.replication import abort_replication_round, apply_round_report
@@ -34,6 +35,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
+        self._unmarked = UnmarkedVolumes(self._clock.now())
         self._has_requests = True
         self._requests: dict[NodeId, api.VolumeRequests] = {}
         self._requests_version: Version | None = None
@@ -50,6 +52,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
     @handles(Committed)
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
         """Send each node its volume requests if they have changed."""
+        for event in message.events:
+            if isinstance(event.before, Node) and event.after is None:
+                self._unmarked.forget_node(event.before.id)
         is_waiting = self._has_requests or not self._wants_reports
         has_upgraded = any(
             event.kind is Kind.NODE and event.alters(Node, _get_node_version) for event in message.events
@@ -92,6 +97,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
     def handle_directories_report(self, request: api.ReportDirectories, turn: Turn[None]) -> None:
         """Store a node's reported directories and reconcile the affected volumes."""
         node_id, directories = self._get_calling_node(turn), check_directories(request.directories)
+        self._unmarked.record_report(node_id, directories)
 
         def decide(view: StoreView) -> Transaction:
             node = view.node(node_id)
@@ -113,7 +119,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
             if not view.versions.supports(Feature.VOLUME_GENERATIONS):
                 return (), api.TaskAdmission()
             now, ids = self._clock.now(), self._manager.entropy
-            decision = admit_task(view, node, task, directories, now, ids, is_starting=request.is_starting)
+            decision = admit_task(
+                view, node, task, directories, now, ids, is_starting=request.is_starting, unmarked=self._unmarked
+            )
             promotions = tuple([build_promotion_request(name, primary) for name, primary in decision.promotions])
             return decision.changes, api.TaskAdmission(decision.wait_reason, promotions)
 

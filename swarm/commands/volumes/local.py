@@ -210,6 +210,13 @@ def update(context: Context, name: str, options: VolumeOptions, *, may_create: b
         view = context.ask(policy_request)
     if options.homes:
         view = context.ask(UpdateVolume(name, tuple(options.homes)))
+        holders = {it.node_id for it in view.volume.directories if it.is_mounted_path and not it.is_empty}
+        if not may_create:  # `volume create` asks for an empty volume
+            output.warn(
+                f"no data of volume {name} was found on {primary.hostname}, so tasks there may start with an empty volume"
+                for primary in view.volume.homes
+                if primary.generation is not None and primary.node_id not in holders
+            )
     if changes_rule or (not options.homes and policy_request is None):
         view = context.ask(SetVolumeReplication(name, *copies, may_create=may_create, max_age_s=max_age_s))
     if max_age_s and view.volume.copies.rule.max_age_s is None:

@@ -38,10 +38,12 @@ from swarm.plan.volumes.directories import (
     is_generation_superseded,
     is_primary_of,
 )
+from swarm.plan.volumes.first_use import holds_usable_data
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep_directory
 from swarm.plan.volumes.readiness import find_volume_problem, format_promotion_advice
+from swarm.plan.volumes.reconcile import replace_directories
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:
@@ -206,16 +208,28 @@ def _cancel_other_moves(view: StoreView, names: Iterable[str], primary_node_ids:
     ]
 
 
-def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Instant, ids: IdGenerator) -> Transaction:
-    """Return the transaction for `volume update --home`, with which the operator declares which nodes have the data."""
+def set_primary_nodes(
+    view: StoreView,
+    name: str,
+    nodes: Sequence[str],
+    now: Instant,
+    ids: IdGenerator,
+    scans: Mapping[NodeId, Sequence[VolumeDirectory]] | None = None,
+) -> Transaction:
+    """Return the transaction for `volume update --home`, with which the operator declares which nodes have the data.
+
+    `scans` holds the volume's directories on those of the nodes that have just been asked and have replied.
+    """
     problem = find_volume_name_problem(name)
     if problem or not nodes:
         raise SwarmError(
             ErrorCode.INVALID, problem or f"volume {name} needs a primary node: specify one with `--home NODE`"
         )
     chosen = {node.id: node for node in (find_node(view, name_or_id) for name_or_id in dict.fromkeys(nodes))}
-    for task in find_active_consumers(view, name):
-        if task.node_id not in chosen:
+    elsewhere = [task for task in find_active_consumers(view, name) if task.node_id not in chosen]
+    for task in elsewhere:
+        # A task that waits for this very choice has no container yet.
+        if task.status.state >= TaskState.READY:
             service = view.service(task.service_id)
             service_name = service.spec.name if service else task.service_id
             text = f"service {service_name} uses volume {name} on {format_node_name(view, task.node_id)}"
@@ -226,10 +240,47 @@ def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Ins
             )
     stored = view.volumes.get_by_name(name)
     volume = cancel_move(stored or Volume(name, created_at=now))
+    volume = _add_unmarked_directories(view, volume, scans or {})
     replaced = [primary for primary in volume.homes if primary.node_id not in chosen and not primary.is_extra]
     primaries = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
     after = volume if primaries == volume.homes else replace_primaries(volume, primaries)
-    return (*build_volume_transaction(stored, after), *_cancel_other_moves(view, [name], chosen))
+    if scans is not None and scans.keys() == chosen.keys():
+        _require_data_on_chosen_nodes(view, volume, scans)
+    reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {name} is on {primaries[0].hostname}")
+    stops = [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in elsewhere]
+    return (*build_volume_transaction(stored, after), *stops, *_cancel_other_moves(view, [name], chosen))
+
+
+def _add_unmarked_directories(
+    view: StoreView, volume: Volume, scans: Mapping[NodeId, Sequence[VolumeDirectory]]
+) -> Volume:
+    """Return the volume with the scanned directories of the nodes for which the store has none.
+
+    Markers are left to the node's own reports, which arrive in order.
+    """
+    for id, directories in scans.items():
+        if has_reported_directories(view.node(id)) and all(known.node_id != id for known in volume.directories):
+            volume = replace_directories(volume, id, [it for it in directories if it.marker.generation is None])
+    return volume
+
+
+def _require_data_on_chosen_nodes(
+    view: StoreView, volume: Volume, scans: Mapping[NodeId, Sequence[VolumeDirectory]]
+) -> None:
+    """Raise PRECONDITION if the scanned nodes have no data, while a node that is not lost has the volume's data."""
+    has_data = any(it.is_mounted_path and not it.is_empty for directories in scans.values() for it in directories)
+    if has_data or volume.is_unlisted or not scans.keys().isdisjoint(volume.nodes):
+        return
+    for directory in volume.directories:
+        id = directory.node_id
+        if id not in scans and holds_usable_data(volume, directory) and not is_node_lost(view.node(id)):
+            target, holder = format_node_name(view, min(scans)), format_node_name(view, id)
+            use = f"run `swarm volume move {volume.name} {target}`" if volume.homes else f"specify `--home {holder}`"
+            raise SwarmError(
+                ErrorCode.PRECONDITION,
+                f"node {target} has no data of volume {volume.name}, which is on {holder}",
+                {"hint": f"{use}; to start empty, run `swarm volume promote {volume.name} {target} --empty`"},
+            )
 
 
 def _build_declared_primary(

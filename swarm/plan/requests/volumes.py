@@ -35,6 +35,7 @@ from swarm.plan.volumes.colocation import find_consumer_services, find_volume_gr
 from swarm.plan.volumes.directories import build_volume_transaction, find_data_node
 from swarm.plan.volumes.explain import find_departed_node_problem
 from swarm.plan.volumes.failover import fail_over_to_node
+from swarm.plan.volumes.first_use import find_undecided_volume_problem
 from swarm.plan.volumes.migration import cancel_move, check_move_source, find_colocated_volumes, start_move
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
 from swarm.plan.volumes.replication import find_replication_error, merge_replication_rules
@@ -74,7 +75,12 @@ def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
     if volume.move is not None:
         step = ", ".join(filter(None, (_MOVE_PHASE_TEXTS[volume.move.step], volume.move.error)))
         move = f"to {format_node_name(view, volume.move.target)}: {step}"
-    problem = find_volume_problem(view, volume) or find_departed_node_problem(view, volume) or VolumeProblem("")
+    problem = (
+        find_volume_problem(view, volume)
+        or find_departed_node_problem(view, volume)
+        or find_undecided_volume_problem(view, volume)
+        or VolumeProblem("")
+    )
     return VolumeView(
         volume,
         tuple(primary_nodes),

@@ -23,6 +23,7 @@ from swarm.model.volumes.markers import (
     start_generation,
 )
 from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
+from swarm.plan.backups.first_scan import await_backup_scan
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import (
@@ -32,7 +33,13 @@ from swarm.plan.volumes.directories import (
     is_generation_superseded,
     is_unmanaged_volume,
 )
-from swarm.plan.volumes.placement import describe_move_or_failover, find_usable_primaries, may_add_primary
+from swarm.plan.volumes.first_use import UnmarkedVolumes, search_existing_data
+from swarm.plan.volumes.placement import (
+    describe_move_or_failover,
+    find_usable_primaries,
+    has_task_ever_run,
+    may_add_primary,
+)
 from swarm.plan.volumes.readiness import (
     check_restore_verification,
     find_unreported_nodes,
@@ -67,10 +74,12 @@ def admit_task(
     ids: IdGenerator,
     *,
     is_starting: bool,
+    unmarked: UnmarkedVolumes | None = None,
 ) -> VolumeAdmission:
     """Decide whether a task may start on its node's volumes.
 
     The node's directory scan is applied first, and volumes that are used for the first time are recorded.
+    `unmarked` holds the volumes that nodes have but the store does not list.
     """
     spec = view.spec_of(task)
     if spec is None or not task.is_live or not task.is_on_node:
@@ -90,8 +99,16 @@ def admit_task(
             [directory for directory in scanned_directories if directory.volume == name],
         )
         volume = reconcile_volume(view, volume, now, ids)
-        reports += build_volume_transaction(stored, volume)
         reason = _find_wait_reason(view, volume, node, is_owned=source in owned, is_replica=task.one_off is None)
+        # Search before the container is created: afterward, the image's files look like existing data.
+        if unmarked is not None and not (reason or volume.homes or is_starting or has_task_ever_run(task)):
+            volume, reason = search_existing_data(
+                view, volume, node, spec, unmarked, now, ids, is_owned=source in owned
+            )
+            if not (reason or reasons) and find_directory(volume, node.id) is None:
+                scan, reason = await_backup_scan(view, name, now, ids)
+                reports += scan
+        reports += build_volume_transaction(stored, volume)
         if not reason and source in owned and node.id not in volume.nodes:
             volume = inherit_backup_policy(view, _add_primary(view, volume, node, ids, is_starting=is_starting), now)
         claims += build_volume_transaction(stored, volume)

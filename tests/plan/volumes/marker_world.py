@@ -16,6 +16,7 @@ from swarm.plan.requests.volumes import move_volume, set_replication_rule
 from swarm.plan.volumes.admission import admit_task
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
+from swarm.plan.volumes.first_use import UnmarkedVolumes
 from swarm.plan.volumes.migration import apply_copy_pass_report
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.readiness import find_volume_problem
@@ -37,6 +38,7 @@ class MarkerWorld(World):
         """The directories of each node, keyed by volume and location."""
         self.held = set()
         """The names of the `VolumeRequests` fields whose requests the nodes do not carry out."""
+        self.unmarked = UnmarkedVolumes(0.0)
         self.waits = {}
         """The most recent wait reason of each task."""
         super().__init__(nodes, MovesPlanner(), ReplicationPlanner())
@@ -111,6 +113,7 @@ class MarkerWorld(World):
         return super().agents() or self.store.version != before
 
     def send_report(self, node):
+        self.unmarked.record_report(node, self.disks[node].values())
         self.apply(
             apply_directory_report(self.store, self.store.node(node), self.disks[node].values(), self.now, self.ids)
         )
@@ -120,7 +123,16 @@ class MarkerWorld(World):
         if state not in (TaskState.READY, TaskState.RUNNING) or state is task.status.state:
             return state
         node, scan = self.store.node(task.node_id), self.disks[task.node_id].values()
-        decision = admit_task(self.store, node, task, scan, self.now, self.ids, is_starting=state is TaskState.RUNNING)
+        decision = admit_task(
+            self.store,
+            node,
+            task,
+            scan,
+            self.now,
+            self.ids,
+            is_starting=state is TaskState.RUNNING,
+            unmarked=self.unmarked,
+        )
         self.apply(decision.changes)
         self.waits[task.id] = decision.wait_reason
         if decision.promotions and "promotions" not in self.held:

@@ -464,6 +464,8 @@ def test_service_after_volume_rm_never_starts_on_a_leftover(node):
     world.pass_time(60)
     world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
     assert list_volume_views(world.store) == ()
+    if node:
+        world.disks["w2"].clear()  # otherwise the task waits for a choice
     world.create(pin_to_node(database(), node) if node else database())
     world.pass_time(30)
     assert world.where() == [node or "w2"]
@@ -478,6 +480,7 @@ def test_service_after_volume_rm_does_not_adopt_a_primary_of_another_volume():
     world.remove("db")
     world.pass_time(60)
     world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
+    world.disks["w1"].clear()  # otherwise the task waits for a choice
     world.create(pin_to_node(database(), "w2"))
     world.pass_time(30)
     assert world.where() == ["w2"] and world.marker("w2").generation.volume_id != "former-extra"
