@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
     from swarm.ports.volumes.csi_plugins import CsiPlugins
-    from swarm.ports.volumes.storage import VolumeAccess
+    from swarm.ports.volumes.storage import PruneGuard, VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
     from swarm.transfer.service import TransferService
@@ -201,8 +201,12 @@ class NodePorts(Protocol):
         """Create the object that transfers images between the executor's engine and other nodes."""
         ...
 
-    def make_volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+    def make_volume_access(self, executor: SharesImages, state: StateDir | None = None) -> VolumeAccess | None:
         """Return the interface to the local volumes of the executor's engine, or None if the engine has no local volumes."""
+        ...
+
+    def make_prune_guard(self, executor: SharesImages, state: StateDir) -> PruneGuard | None:
+        """Return the protection against the engine's prune commands, or None if the engine has no such commands."""
         ...
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:

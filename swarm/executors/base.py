@@ -234,6 +234,8 @@ class ExecutorContext:
     """The path of the socket on which this node serves the Docker API to containers, or an empty string if the node has
     no such socket. The socket is the only file in its directory.
     """
+    prune_guard_file: str = ""
+    """The path of the file that exists while new volumes get the prune guard (`model/volumes/prune_guard.py`)."""
 
 
 class Controller(Protocol):

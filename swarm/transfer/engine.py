@@ -19,6 +19,8 @@ from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailabl
 from swarm.http.values import Headers
 from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image
 from swarm.model.specs import ImagePlatforms
+from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
+from swarm.ports.storage import disk
 from swarm.transfer.messages import UnusedImage
 
 ENGINE_CALL_TIMEOUT_S = 30.0
@@ -54,12 +56,17 @@ class LoopbackRegistryLogin:
 class LocalEngine:
     """The Docker Engine behind a Unix socket. Every method raises `EngineError` or its subclass `EngineUnavailable`."""
 
-    def __init__(self, socket_path: str) -> None:
+    def __init__(self, socket_path: str, prune_guard_file: str = "") -> None:
+        self._prune_guard_file = prune_guard_file
         self._client = DockerClient(partial(trio.open_unix_socket, socket_path))
 
     async def get_root_directory(self) -> str:
         """Return the directory in which the engine stores its data."""
         return str((await self._call_engine("GET", "/info")).get("DockerRootDir") or "/")
+
+    async def is_podman(self) -> bool:
+        """Return True if Podman serves the socket."""
+        return "Podman" in str((await self._call_engine("GET", "/version")).get("Components"))
 
     # --- images ----------------------------------------------------------------------------------------------------
     async def inspect_image(self, image: str) -> dict[str, Any] | None:
@@ -165,7 +172,21 @@ class LocalEngine:
 
     async def create_volume(self, name: str, labels: Mapping[str, str]) -> dict[str, Any]:
         """Create a local volume unless it exists, and return its description."""
-        return dict(await self._call_engine("POST", "/volumes/create", body={"Name": name, "Labels": dict(labels)}))
+        body = {"Name": name, "Labels": dict(labels)}
+        if disk.is_file(self._prune_guard_file):
+            try:
+                guarded = {**body, "DriverOpts": dict(PRUNE_GUARD_OPTIONS)}
+                return dict(await self._call_engine("POST", "/volumes/create", body=guarded))
+            except EngineUnavailable:
+                raise
+            except EngineError:
+                pass  # this engine does not know the option
+        return dict(await self._call_engine("POST", "/volumes/create", body=body))
+
+    async def list_mounted_volumes(self) -> set[str]:
+        """Return the names of the volumes that running containers mount."""
+        containers = await self._call_engine("GET", "/containers/json")
+        return {mount.get("Name", "") for container in containers for mount in container.get("Mounts") or ()}
 
     async def remove_volume(self, name: str) -> None:
         """Remove a volume, if it exists. Raises `EngineError` if a container refers to it."""
@@ -227,7 +248,7 @@ class LocalEngine:
 
 def is_plain_volume(volume: Mapping[str, Any]) -> bool:
     """Return whether a volume is an ordinary directory of the engine, without a driver or options."""
-    return volume.get("Driver") == "local" and not volume.get("Options")
+    return volume.get("Driver") == "local" and not strip_prune_guard(volume.get("Options"))
 
 
 def _get_mountpoint(volume: Mapping[str, Any]) -> str:

@@ -20,6 +20,7 @@ import trio
 
 from swarm.http.server import HttpServer
 from swarm.http.values import HandlerResult, HttpRequest
+from swarm.model.volumes.prune_guard import PRUNE_GUARD_FILE
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
@@ -141,7 +142,8 @@ def _receive_sockets() -> tuple[trio.SocketStream, list[trio.SocketListener]]:
 async def main(engine_socket: str, directory: Path) -> None:
     """Serve the daemon, the local engine and other nodes until the daemon closes the channel."""
     disk.make_directory(str(directory))
-    clock, entropy, endpoint, engine = SystemClock(), SystemEntropy(), PeerEndpoint(), LocalEngine(engine_socket)
+    clock, entropy, endpoint = SystemClock(), SystemEntropy(), PeerEndpoint()
+    engine = LocalEngine(engine_socket, str(directory / PRUNE_GUARD_FILE))
     stream, peer_listeners = _receive_sockets()
     port = int(peer_listeners[0].socket.getsockname()[1])
     registry_listener, login = await open_registry_listener(directory / REGISTRY_FILE, entropy)

@@ -51,6 +51,7 @@ from swarm.plan.doctor.node_findings import (
 )
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select_probe_pairs
 from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
+from swarm.plan.doctor.prune_findings import check_prunable_volumes
 from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.doctor.service_health import check_service_health
 from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
@@ -124,6 +125,9 @@ class Doctor(OperatorApiActor):
         used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
         findings += await self._evaluate_volumes_and_services(view)
+        for it in examined:
+            if isinstance(it.answer, TimedNodeFacts):
+                findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
         findings += await self._evaluate_routes(view)
         findings += await self._evaluate_backups(view, examined)
         write_s = 0.0

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -32,6 +33,7 @@ from swarm.plan.doctor.facts import (
     ServiceDnsName,
     ServiceFacts,
 )
+from swarm.ports.volumes.storage import PruneGuard, VolumeError
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
@@ -55,6 +57,10 @@ EXAMINER_ACTOR_NAME = "examiner"
 """The actor's name on the wire."""
 HOST_CHECK_TIMEOUT_S = 5.0
 """The timeout for measuring the host. A disk that takes longer is considered broken."""
+VOLUME_LIST_TIMEOUT_S = 2.0
+"""The timeout for listing the engine's volumes."""
+PRUNABLE_VOLUMES_MAX = 2000
+"""The maximum number of volume names in a reply. The longest are dropped, which are those of anonymous volumes."""
 EXAMINATION_TIMEOUT_S = 12.0
 """The timeout for all measurements of one node."""
 PROBE_SIZES_BYTES = (64, 576, 1000, 1200, 1280, MESH_MTU)
@@ -82,9 +88,11 @@ class Examiner(Actor):
         read_status: Callable[[], Awaitable[NodeStatusView]],
         underlay: Underlay,
         containers: Sequence[SupportsDiagnostics] = (),
+        prune_guard: PruneGuard | None = None,
     ) -> None:
         """Create the actor. `read_status` returns the status that `swarm status` shows."""
         self._containers = containers
+        self._prune_guard = prune_guard
         self._node = node
         self._read_status = read_status
         self._underlay = underlay
@@ -116,7 +124,7 @@ class Examiner(Actor):
                         nursery.start_soon(self._probe_manager, address, reached)
                 with trio.move_on_after(HOST_CHECK_TIMEOUT_S):
                     machine = await self._node.ports.check_machine(self._node.state)
-            status = await self._read_status()
+            status, prunable = await self._read_status(), await self._list_prunable_volumes()
         since = trio.current_time() - LOCKED_NOTICE_TTL_S
         validity = parse_validity(self._node.credentials.certificate_pem)
         return NodeFacts(
@@ -128,11 +136,19 @@ class Examiner(Actor):
             certificate_from=Instant(validity.not_before),
             certificate_until=Instant(validity.not_after),
             machine=machine,
+            prunable_volumes=prunable,
             managers=tuple([ManagerReachability(address, problem) for address, problem in sorted(reached.items())]),
             locked=tuple(
                 [member.node_id for member in status.members if self._locked.get(member.node_id, since) > since]
             ),
         )
+
+    async def _list_prunable_volumes(self) -> tuple[str, ...]:
+        if self._prune_guard is not None:
+            # An engine that does not respond has its own finding.
+            with trio.move_on_after(VOLUME_LIST_TIMEOUT_S), suppress(VolumeError):
+                return tuple(sorted(await self._prune_guard.list_prunable(), key=len)[:PRUNABLE_VOLUMES_MAX])
+        return ()
 
     async def _probe_manager(self, address: str, results: dict[str, str]) -> None:
         results[address] = await self._node.ports.probe_connection(address)

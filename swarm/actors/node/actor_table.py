@@ -98,7 +98,7 @@ class NodeActorDependencies:
     @directories.default
     def _find_directories(self) -> NodeDirectories | None:
         executor = self.find_engine_executor()
-        if executor is None or (access := self.node.ports.make_volume_access(executor)) is None:
+        if executor is None or (access := self.node.ports.make_volume_access(executor, self.node.state)) is None:
             return None
         from swarm.actors.volumes.node_directories import NodeDirectories  # only nodes with an engine need it
 
@@ -169,7 +169,9 @@ def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
     containers = [
         executor for executor in dependencies.executors.usable.values() if isinstance(executor, SupportsDiagnostics)
     ]
-    return Examiner(dependencies.node, dependencies.front.read_status, dependencies.underlay, containers)
+    node, engine = dependencies.node, dependencies.find_engine_executor()
+    guard = None if engine is None else node.ports.make_prune_guard(engine, node.state)
+    return Examiner(node, dependencies.front.read_status, dependencies.underlay, containers, guard)
 
 
 def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:

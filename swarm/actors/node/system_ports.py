@@ -20,6 +20,7 @@ from swarm.executors.registry import AUTO_EXECUTOR_NAME, ExecutorRegistry, open_
 from swarm.model.addresses.host_port import is_loopback
 from swarm.model.ids import ClusterId, NodeId, NodeNumber
 from swarm.model.specs import DiskSpace
+from swarm.model.volumes.prune_guard import PRUNE_GUARD_FILE
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
@@ -66,7 +67,7 @@ from swarm.wire.websocket.net import open_net
 if TYPE_CHECKING:
     from swarm.ports.backups.restic import Restic
     from swarm.ports.storage.raft_log.store import LogStore
-    from swarm.ports.volumes.storage import VolumeAccess
+    from swarm.ports.volumes.storage import PruneGuard, VolumeAccess
     from swarm.transfer.service import TransferService
 
 SOCKET_DIR_MODE = 0o755
@@ -77,6 +78,10 @@ CONTAINERS_DIR_MODE = 0o755
 """The mode of the directory that holds the Docker API socket for containers. The enclosing state directory keeps other
 local users out.
 """
+
+
+def _locate_prune_guard(state: StateDir) -> Path:
+    return state.path("images") / PRUNE_GUARD_FILE
 
 
 class SystemPorts:
@@ -172,10 +177,24 @@ class SystemPorts:
         if not file.serves_docker_api_to_containers or len(os.fsencode(socket)) > SOCKET_PATH_BYTES_MAX:
             socket = ""
         names = file.executors or (AUTO_EXECUTOR_NAME,)
-        return self._open_executors(names, str(state.path("tasks")), file, must_answer=False, docker_socket=socket)
+        return self._open_executors(
+            names,
+            str(state.path("tasks")),
+            file,
+            must_answer=False,
+            docker_socket=socket,
+            prune_guard_file=str(_locate_prune_guard(state)),
+        )
 
     def _open_executors(
-        self, names: Sequence[str], directory: str, file: NodeFile, *, must_answer: bool, docker_socket: str = ""
+        self,
+        names: Sequence[str],
+        directory: str,
+        file: NodeFile,
+        *,
+        must_answer: bool,
+        docker_socket: str = "",
+        prune_guard_file: str = "",
     ) -> ExecutorRegistry:
         context = ExecutorContext(
             state_dir=directory,
@@ -188,6 +207,7 @@ class SystemPorts:
             open_files=self._open_files,
             must_answer=must_answer,
             docker_socket=docker_socket,
+            prune_guard_file=prune_guard_file,
         )
         try:
             return open_executors(context, names)
@@ -200,14 +220,21 @@ class SystemPorts:
 
         return TransferProcess(executor.engine_socket, state.path("images"))
 
-    def make_volume_access(self, executor: SharesImages) -> VolumeAccess:
+    def make_volume_access(self, executor: SharesImages, state: StateDir | None = None) -> VolumeAccess:
         """Return the interface to local volumes. Its operations run in the daemon's own threads, so they do not wake
         the transfer process.
         """
         from swarm.transfer.engine import LocalEngine  # only nodes with an engine need these
         from swarm.transfer.volumes.access import EngineVolumes
 
-        return EngineVolumes(LocalEngine(executor.engine_socket))
+        return EngineVolumes(LocalEngine(executor.engine_socket, str(_locate_prune_guard(state)) if state else ""))
+
+    def make_prune_guard(self, executor: SharesImages, state: StateDir) -> PruneGuard:
+        """Return the protection against the engine's prune commands."""
+        from swarm.transfer.engine import LocalEngine  # only nodes with an engine need these
+        from swarm.transfer.volumes.prune_guard import EnginePruneGuard
+
+        return EnginePruneGuard(LocalEngine(executor.engine_socket), _locate_prune_guard(state))
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins:
         """Return the interface to the CSI plugins that have a socket in the state directory."""

@@ -25,6 +25,7 @@ from swarm.model.gpus import CDI_DRIVER
 from swarm.model.specs import Confinement, ContainerSpec
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import CPU, MEMORY, is_in_stack
+from swarm.model.volumes.prune_guard import strip_prune_guard
 
 _UNPRIVILEGED_KEYS = frozenset({
     "Image", "Env", "Labels", "Tty", "OpenStdin", "StopTimeout", "HostConfig", "Entrypoint", "Cmd", "WorkingDir", "User",
@@ -219,7 +220,7 @@ async def _check_volume_allowed(
             classify_volume(declared["Name"], declared["Options"]) if declared else None,
         )
         return
-    privilege = classify_volume(volume.get("Driver") or "", volume.get("Options") or {})
+    privilege = classify_volume(volume.get("Driver") or "", strip_prune_guard(volume.get("Options")))
     if privilege is None or (is_foreign and privilege is Privilege.STORAGE):  # an admin chose the foreign volume
         return
     # A grant covers only what the mount declares. `create_task_volumes` has compared its options with the volume's.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from attrs import field, frozen
 
+from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
 
@@ -209,6 +210,8 @@ class NodeFacts:
     """The other managers that claim to be waiting for their unlock key. The claims are not authenticated. Only managers
     fill in this field.
     """
+    prunable_volumes: tuple[str, ...] = field(default=(), metadata=ungated("an older leader does not check them"))
+    """The volumes that Docker's prune commands could delete now."""
 
 
 @frozen

@@ -183,6 +183,18 @@ class VolumeStorage(Protocol):
         ...
 
 
+class PruneGuard(Protocol):
+    """Protects volumes from Docker's prune commands (`model/volumes/prune_guard.py`). Methods raise `VolumeError`."""
+
+    async def enable(self) -> None:
+        """Give the guard to the volumes that this node creates from now on."""
+        ...
+
+    async def list_prunable(self) -> tuple[str, ...]:
+        """Return the names of the volumes that a prune could delete now."""
+        ...
+
+
 class VolumeAccess(Protocol):
     """Runs blocking volume procedures on behalf of the daemon's event loop."""
 

@@ -184,9 +184,12 @@ class SimPorts:
         )
         return executor.mover
 
-    def make_volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+    def make_volume_access(self, executor: SharesImages, state: StateDir | None = None) -> VolumeAccess | None:
         """Return access to the volumes that the scenario has configured for the host, if any."""
         return None if self.machine.volumes is None else self.machine.volumes(self.life)
+
+    def make_prune_guard(self, executor: SharesImages, state: StateDir) -> None:
+        """Return None, because simulated engines are never pruned."""
 
     def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
         """Return the CSI plugins that the scenario has configured for the host, if any."""
