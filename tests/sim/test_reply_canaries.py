@@ -15,6 +15,7 @@ from swarm.actors.control.user_permissions import PERMISSION_RULES
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.executors.exec import ExecSpec
+from swarm.model.backups.policy import Retention
 from swarm.model.backups.targets import TargetConnection
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import Instant, RevisionNumber
@@ -54,6 +55,7 @@ from swarm.wire.messages import (
     exec,
     image_uploads,
     images,
+    losses,
     names,
     networks,
     node,
@@ -213,6 +215,8 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield from (networks.CreateNetwork("shop_net"), networks.RemoveNetworks(("shop_net",)))
     yield volumes.SetVolumeReplication("shop_data", 1, may_create=True)
     yield from (backups.SetBackupPolicy("shop_data", "offsite"), backups.BackUpVolume("shop_data"))
+    yield from (losses.PreviewServiceRollback("shop_web"), losses.PreviewServiceRemoval(("shop_web",)))
+    yield losses.PreviewVolumeRetention("shop_data", None, Retention(last=1))
     yield from (backups.ListVolumeBackups("shop_data"), backup_jobs.FollowBackupOperation("unknown"))
     yield from (volume_restores.RestoreVolume("shop_data"), volume_restores.InspectRestore("unknown"))
     yield from (volume_restores.ConfirmRestore("shop_data", "unknown"), volume_restores.CancelRestore("shop_data"))

@@ -18,6 +18,7 @@ from attrs import evolve
 from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
+from swarm.actors.control.losses_api import LossesApi
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.one_off_api import OneOffApi
 from swarm.actors.control.requests import ReplyBuilder
@@ -41,6 +42,8 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
+from swarm.plan.losses.mounts import list_mount_losses
+from swarm.plan.losses.reports import DataLoss
 from swarm.plan.ownership import resolve_user
 from swarm.plan.progress.counts import is_failing_repeatedly
 from swarm.plan.progress.reports import ServiceProgress
@@ -114,16 +117,21 @@ def prepare_requested_spec(
 
 
 def _prepare_revision_reply(
-    before: StoreView, id: str, warnings: tuple[str, ...]
+    before: StoreView, id: str, spec: ServiceSpec, warnings: tuple[str, ...]
 ) -> ReplyBuilder[api.ServiceWriteResult]:
-    """Return the reply builder for an update or a rollback. It adds a warning for each volume whose backups have ended."""
+    """Return the reply builder for an update or a rollback. It adds the losses, and the backups that have ended."""
     covered = list_covered_volumes(before, find_service(before, id))
-    return lambda after: api.ServiceWriteResult(
-        find_service(after, id), (*warnings, *warn_about_ended_backups(after, covered))
+    losses = list_mount_losses(before, [spec])
+    return lambda after: _add_losses(
+        api.ServiceWriteResult(find_service(after, id), (*warnings, *warn_about_ended_backups(after, covered))), losses
     )
 
 
-class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesApi, VolumeImportsApi):
+def _add_losses(result: api.ServiceWriteResult, losses: tuple[DataLoss, ...]) -> api.ServiceWriteResult:
+    return evolve(result, warnings=(*result.warnings, *(loss.text for loss in losses)), losses=losses)
+
+
+class ControlApi(NodesApi, ClusterApi, WhatIfApi, LossesApi, OneOffApi, RoutesApi, VolumesApi, VolumeImportsApi):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
@@ -153,7 +161,8 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
                 view, spec, self._get_author(turn), self._clock.now(), self._manager.entropy, request.message
             )
             group = (*build_version_guards(view, request.spec), *group)
-            return group, lambda after: api.ServiceWriteResult(find_service(after, id), warnings)
+            losses = list_mount_losses(view, [spec])
+            return group, lambda after: _add_losses(api.ServiceWriteResult(find_service(after, id), warnings), losses)
 
         if request.plan_only:
             self._handle_dry_run(turn, request)
@@ -172,7 +181,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
                 view, request.id, request.version, spec, self._get_author(turn), self._clock.now(), request.message
             )
             group = (*build_version_guards(view, request.spec), *group)
-            return group, _prepare_revision_reply(view, request.id, warnings)
+            return group, _prepare_revision_reply(view, request.id, spec, warnings)
 
         if request.plan_only:
             self._handle_dry_run(turn, request)
@@ -200,10 +209,11 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
                 service = find_service(view, update.id)
             # The transaction is never committed. It is built only so that a dry run fails wherever the real write would.
             authorize_changes(view, group, self._get_author(turn))
+            losses = list_mount_losses(view, [spec])
             slices = preview_service_change(view.dump(), view.version, spec, now, self._manager.entropy)
             if former is not None and (covered := list_covered_volumes(view, former)):
                 warnings += (*await run_in_slices(preview_ended_backups(view.dump(), view.version, group, covered)),)
-            return views.build_dry_run_reply(service, warnings, await run_in_slices(slices))
+            return _add_losses(views.build_dry_run_reply(service, warnings, await run_in_slices(slices)), losses)
 
         self.answer_in_job(turn, build_reply)
 
@@ -216,7 +226,7 @@ class ControlApi(NodesApi, ClusterApi, WhatIfApi, OneOffApi, RoutesApi, VolumesA
             )
             spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
             warnings = (*warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
-            return group, _prepare_revision_reply(view, id, warnings)
+            return group, _prepare_revision_reply(view, id, spec, warnings)
 
         self._serve_write(turn, decide)
 

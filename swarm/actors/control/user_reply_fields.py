@@ -81,6 +81,7 @@ from swarm.plan.doctor.facts import Finding
 from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
+from swarm.plan.losses.reports import DataLoss
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.requests.views import BackupStatus
 from swarm.plan.volumes.swap import ReplacedVolume, SwapPreview
@@ -350,7 +351,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         registry_auth=_mask_registry_credentials,
     ),
     specs.Mount: _build_field_rules(
-        "target source type read_only driver labels tmpfs_size_bytes tmpfs_mode options subpath",
+        "target source type read_only driver labels tmpfs_size_bytes tmpfs_mode options subpath writers",
         driver_options=_filter_volume_options,
     ),
     specs.Isolation: _build_field_rules(
@@ -433,7 +434,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ReleaseProgress: _build_field_rules("release services has_started", text=filter_text),
     StepProgress: _build_field_rules("name progress"),
     DeployResult: _build_field_rules(
-        "problems release restores unfinished", steps=_filter_steps, warnings=_filter_texts, notes=_filter_texts
+        "problems release restores unfinished losses", steps=_filter_steps, warnings=_filter_texts, notes=_filter_texts
     ),
     StackUpload: _build_field_rules("id"),
     RemoveStackResult: _build_field_rules("had_releases"),
@@ -456,7 +457,8 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         failure=filter_text,
         terms=filter_text,
     ),
-    ServiceWriteResult: _build_field_rules("service plan left_out", warnings=_filter_texts),
+    ServiceWriteResult: _build_field_rules("service plan left_out losses", warnings=_filter_texts),
+    DataLoss: _build_field_rules("kind name needs_confirmation", text=filter_text),
     PlanLine: _build_field_rules("verb slot node_name", text=filter_text),
     StartJobRunResult: _build_field_rules("service number"),
     # Nodes

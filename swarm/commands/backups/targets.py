@@ -19,6 +19,7 @@ from swarm.commands.backups.connection import (
 from swarm.commands.backups.settings import format_schedule, parse_keep_flag, parse_schedule_flag
 from swarm.commands.backups.waiting import wait_for_operations
 from swarm.commands.common import listing, output
+from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
@@ -27,6 +28,7 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.losses import fetch_effects, fetch_preview
 from swarm.commands.common.progress import WaitOptions
 from swarm.model.backups.connections import TargetKind, get_target_kind, normalize_url
 from swarm.model.backups.operations import BackupOperation, OperationKind
@@ -43,6 +45,9 @@ from swarm.wire.messages.backups import (
     RepositoryView,
     StartTargetOperations,
     UpdateBackupTarget,
+)
+from swarm.wire.messages.losses import (
+    PreviewClusterRetention,
 )
 
 PASSWORD_RANDOM_BYTES = 20
@@ -134,6 +139,7 @@ def update_target(
     *,
     is_read_only: bool | None,
     force: bool,
+    is_confirmed: bool = False,
 ) -> None:
     """Change a target's address, credentials or settings."""
     _refuse_shared_input(*astuple(files))
@@ -155,6 +161,9 @@ def update_target(
         is_read_only,
         force,
     )
+    if request.cluster_keep is not None:
+        preview = PreviewClusterRetention(name, request.cluster_keep)
+        confirm(fetch_effects(context, preview), "Delete these backups?", is_confirmed=is_confirmed)
     if changes_connection or is_read_only is False:
         _note(context, "testing the target from the leader")
     context.show(context.ask(request, _REPLY_TIMEOUT_S), [name])
@@ -170,8 +179,15 @@ def _note(context: Context, text: str) -> None:
         output.note(text)
 
 
-def remove_target(context: Context, name: str) -> None:
+def remove_target(context: Context, name: str, *, is_confirmed: bool = False) -> None:
     """Remove a target from the cluster. The backups in its storage are not deleted."""
+    effects = [
+        f"removing {name} deletes its stored password; without your own copy, nobody can read the "
+        f"{output.format_count(count, 'backup')} in {target.url}"
+        for target in fetch_preview(context, ListBackupTargets((name,))) or ()
+        if not target.volumes and (count := sum(it.backup_count for it in target.repositories))
+    ]
+    confirm(effects, f"Remove {name}?", is_confirmed=is_confirmed)
     view = context.ask(RemoveBackupTarget(name))
     _note(context, f"the backups stay in {view.url}; reading them, or adding the target again, needs its password")
     context.show(view, [name])

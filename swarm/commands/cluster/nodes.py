@@ -18,6 +18,7 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.daemon_version import note_pending_restart
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.losses import fetch_effects
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.tables import (
     NODES_HEADER,
@@ -41,6 +42,9 @@ from swarm.wire.messages.control import (
     RemoveNode,
     RotateTunnelKeys,
     UpdateNode,
+)
+from swarm.wire.messages.losses import (
+    PreviewNodeRemoval,
 )
 from swarm.wire.messages.node import GetNodeStatus
 
@@ -267,7 +271,7 @@ def update_node_spec(context: Context, name: str, change_spec: Callable[[NodeSpe
     return context.update_with_retry(build_request)
 
 
-def remove(context: Context, names: Sequence[str], force: bool, now: float) -> None:
+def remove(context: Context, names: Sequence[str], force: bool, now: float, *, is_confirmed: bool = False) -> None:
     """Remove nodes from the cluster. The cluster rejects their certificates from then on. If any name is unknown, no
     node is removed.
     """
@@ -275,12 +279,16 @@ def remove(context: Context, names: Sequence[str], force: bool, now: float) -> N
 
     done: list[Node] = []
     ids = _resolve_node_ids(context, names)
+    effects: list[str] = []
+    for id in ids:
+        node, volumes = context.ask(GetNode(id)).node, describe_node_volumes(context, id, now)
+        if force or (node.status.state is NodeState.DOWN and not volumes):  # otherwise the leader refuses the removal
+            effects += [f"removing {_get_display_name(node)} abandons the data of {text}" for text in volumes]
+            effects += fetch_effects(context, PreviewNodeRemoval(id))
+    confirm(effects, "Remove anyway?", is_confirmed=is_confirmed)
     try:
         for id in ids:
-            data = describe_node_volumes(context, id, now) if force else []
             done.append(context.ask(RemoveNode(id, force=force)))
-            for text in data:
-                output.note(f"abandoned volume data: {text}")
     finally:
         _show_updated_nodes(context, done, done)
 

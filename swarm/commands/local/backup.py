@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from swarm.ca import backup
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error, read_secret
 from swarm.commands.local.options import StartOptions, build_node_config, validate_options
 from swarm.model.users import User
@@ -39,7 +40,9 @@ def save_backup(context: Context, file: str, passphrase: str | None, force: bool
     except OSError as error:
         exit_with_error(f"{file} cannot be written: {error.strerror}")
     if exists and not force:
-        exit_with_error(f"{file} exists; choose another file, or overwrite it with --force")
+        if not is_interactive():
+            exit_with_error(f"{file} exists; choose another file, or overwrite it with --force")
+        confirm([f"the backup replaces the existing file {file}"], "Overwrite it?")
     if not path.absolute().parent.is_dir():
         exit_with_error(f"there is no directory {path.absolute().parent}")
     secret = read_secret(passphrase, "SWARM_PASSPHRASE", "--passphrase") or ""

@@ -17,6 +17,7 @@ from attrs import frozen
 from swarm.commands.backups.connection import PASSWORD_VARIABLE, ConnectionOptions, read_connection, require_password
 from swarm.commands.backups.waiting import follow_operation
 from swarm.commands.common import output
+from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, report_usage_errors
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
 from swarm.commands.diagnostics.events import parse_instant
@@ -71,6 +72,7 @@ class RecoverFlags:
     keeps_webhooks: bool = True
     is_cluster_only: bool = False
     detach: bool = False
+    is_confirmed: bool = False
 
     def describe(self) -> str:
         """Return the arguments that determine the outcome. A recovery is resumed only with the same arguments."""
@@ -149,6 +151,12 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
             f"the newest backup of the cluster is dated in the future: {output.format_time(header.created_at)}",
             hint="set this machine's clock; if it is correct, add `--at 0s` to ignore the backups with a future date",
         )
+    if not flags.is_read_only:
+        effect = (
+            f"the recovered cluster writes to {connection.url} and deletes old backups there; if the original cluster "
+            "still runs, each deletes the other's backups, so use --read-only for a rehearsal"
+        )
+        confirm([effect], "Is the original cluster gone for good?", is_confirmed=flags.is_confirmed)
     recovery = RecoveryOptions(stored.target, connection, until, flags.is_read_only, flags.is_cluster_only)
     marker = flags.describe()
     with exit_on_error():

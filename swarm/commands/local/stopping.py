@@ -52,7 +52,7 @@ def stop_node(context: Context, *, processes: bool) -> None:
         _stop_processes(Path(context.socket).parent)
 
 
-def leave(context: Context, force: bool) -> None:
+def leave(context: Context, force: bool, *, is_confirmed: bool = False) -> None:
     """Remove this node from its cluster, printing each step.
 
     Return once the daemon has exited and released its state directory, or is back on standby and can join another
@@ -61,7 +61,7 @@ def leave(context: Context, force: bool) -> None:
     with exit_on_error():
         pid = _get_daemon_pid(context)
         question = "`swarm node drain` on a manager moves named volumes to other nodes first. Leave anyway?"
-        confirm(_fetch_leave_warnings(context), question, is_confirmed=force)
+        confirm(_fetch_leave_warnings(context), question, is_confirmed=force or is_confirmed)
         for step in context.stream(LeaveCluster(force=force)):
             if step.done:
                 _wait_for_exit(context.socket, pid, lambda: _is_on_standby(context))

@@ -14,6 +14,7 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
 from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
     Context,
     exit_with_usage_error,
     parse_name_argument,
@@ -21,6 +22,7 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.input import PAYLOAD_BYTES_MAX, describe_read_error, read_at_most
+from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
 from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
 from swarm.commands.compose.source.env_files import parse_raw_env_file
 from swarm.commands.ingress.waiting import wait_for_routes
@@ -32,7 +34,7 @@ from swarm.commands.services.spec import build_new_spec, build_scaled_spec, buil
 from swarm.commands.services.tasks import attach_usage, print_tasks
 from swarm.commands.tables import format_mode, format_replicas, format_status, format_workload
 from swarm.model.ids import RevisionNumber
-from swarm.model.objects import Revision
+from swarm.model.objects import Revision, Service
 from swarm.model.rules.spec_changes import describe_route_changes
 from swarm.model.specs import Replicated, ReplicatedJob, Route, ServiceSpec
 from swarm.model.states import Availability, NodeState, UpdateState
@@ -51,6 +53,10 @@ from swarm.wire.messages.control import (
     ServiceView,
     ServiceWriteResult,
     UpdateService,
+)
+from swarm.wire.messages.losses import (
+    PreviewServiceRemoval,
+    PreviewServiceRollback,
 )
 
 PLAN_KEEP_VERB = "keep"
@@ -89,7 +95,14 @@ def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan
 
 
 def update(
-    context: Context, name_or_id: str, flags: dict[str, Any], command: Sequence[str], plan_only: bool, wait: WaitOptions
+    context: Context,
+    name_or_id: str,
+    flags: dict[str, Any],
+    command: Sequence[str],
+    plan_only: bool,
+    wait: WaitOptions,
+    *,
+    is_confirmed: bool = False,
 ) -> None:
     """Apply the given changes to the latest version of a service."""
     from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
@@ -105,13 +118,14 @@ def update(
     had_routes = False
 
     new_routes: list[Route] = []
+    shown: list[str] = []
 
     def change_spec(spec: ServiceSpec) -> ServiceSpec:
         nonlocal had_routes
         had_routes = bool(spec.routes)
         new = build_updated_spec(spec, flags, command)
         new_routes[:] = new.routes
-        if not plan_only:
+        if not (plan_only or is_confirmed):
             confirm_large_scale_up(context, spec, new)
         if flags.get("with_registry_auth"):
             new = add_registry_credentials(new)
@@ -119,7 +133,16 @@ def update(
             return new
         return resolve_image(context, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
-    written = update_service_spec(context, name_or_id, change_spec, plan_only)
+    def review(service: Service, request: UpdateService) -> None:
+        old, new = (getattr(spec.task.runtime, "mounts", ()) for spec in (service.spec, request.spec))
+        if old != new and not (plan_only or is_confirmed) and is_interactive():
+            plan = context.ask_or_raise(evolve(request, plan_only=True), DAEMON_REQUEST_TIMEOUT_S)
+            effects = omit_shown(list_effects(plan.losses), shown)  # a retry does not repeat the question
+            confirm(effects, f"Update {service.spec.name} anyway?")
+            shown.extend(effects)
+
+    written = update_service_spec(context, name_or_id, change_spec, plan_only, review)
+    written = evolve(written, warnings=omit_shown(written.warnings, shown))
     if plan_only and _print_route_changes(context, written.service.spec.routes, new_routes):
         _report_and_wait(context, written, plan_only, wait, "no task would change")
         return
@@ -158,17 +181,24 @@ def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
         wait_for_services(context, services, wait)
 
 
-def rollback(context: Context, name_or_id: str, to_revision: int | None, wait: WaitOptions) -> None:
+def rollback(
+    context: Context, name_or_id: str, to_revision: int | None, wait: WaitOptions, *, is_confirmed: bool = False
+) -> None:
     """Roll a service back to its previous revision, or to the given one."""
     revision = None if to_revision is None else RevisionNumber(to_revision)
     had_routes = not wait.detach and bool(context.ask(GetService(name_or_id)).service.spec.routes)
+    effects = fetch_effects(context, PreviewServiceRollback(name_or_id, revision))
+    confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)
     written = context.ask(RollbackService(name_or_id, to_revision=revision))
+    written = evolve(written, warnings=omit_shown(written.warnings, effects))
     _report_and_wait(context, written, False, wait, had_routes=had_routes)
 
 
-def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
+def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_confirmed: bool = False) -> None:
     """Remove services and wait until their tasks are gone. Nothing is removed if one of the names is unknown."""
     services = {service.id: service for service in (context.ask(GetService(name)).service for name in names)}
+    preview = PreviewServiceRemoval(tuple([service.spec.name for service in services.values()]))
+    confirm(fetch_effects(context, preview), "Remove anyway?", is_confirmed=is_confirmed)
     covered = fetch_covered_volumes(context, services.values())
     removed = [context.ask(RemoveService(id)) for id in services]
     names_removed = [service.spec.name for service in removed]
@@ -193,18 +223,24 @@ def _note_protected_hosts(context: Context, removed_routes: Sequence[Route]) -> 
 
 
 def update_service_spec(
-    context: Context, name_or_id: str, change_spec: Callable[[ServiceSpec], ServiceSpec], plan_only: bool
+    context: Context,
+    name_or_id: str,
+    change_spec: Callable[[ServiceSpec], ServiceSpec],
+    plan_only: bool,
+    review: Callable[[Service, UpdateService], None] = lambda service, request: None,
 ) -> ServiceWriteResult:
     """Apply `change_spec` to a service's spec and write the result back, retrying if another client modified the
-    service concurrently.
+    service concurrently. `review` sees each request before it is sent.
     """
 
     def build_request() -> UpdateService:
         service = context.ask(GetService(name_or_id)).service
         with report_usage_errors():
-            return UpdateService(
+            request = UpdateService(
                 service.id, service.version, change_spec(service.spec), plan_only=plan_only, supports_routes=True
             )
+        review(service, request)
+        return request
 
     return context.update_with_retry(build_request)
 
@@ -268,7 +304,8 @@ def _print_route_changes(context: Context, old_routes: Sequence[Route], new_rout
 def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message: str) -> None:
     """Print the plan. Unchanged tasks are only counted, so that the changes to a large service stand out."""
     if context.json:
-        output.print_json(result.plan)
+        losses = {"losses": result.losses} if result.losses else {}
+        output.print_json([output.to_json(line) | losses for line in result.plan])
         return
     doing = [line for line in result.plan if line.verb != PLAN_KEEP_VERB]
     staying = len(result.plan) - len(doing) + result.left_out.get(PLAN_KEEP_VERB, 0)

@@ -8,8 +8,10 @@ from typing import Any, NoReturn
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.losses import list_effects, omit_shown
 from swarm.commands.common.progress import (
     ProgressDisplay,
     WaitOptions,
@@ -123,21 +125,43 @@ def show_plan(context: Context, result: DeployResult) -> None:
         else:
             output.print_lines(["nothing to change"])
 
-    context.show(list(map(_to_step_document, steps)), [step.name for step in steps], print_steps_as_text)
+    context.show(_build_plan_documents(result), [step.name for step in steps], print_steps_as_text)
     output.flush_stdout()
     output.warn(result.warnings)
     for note in result.notes:
         output.note(f"note: {note}")
 
 
+def _build_plan_documents(result: DeployResult) -> list[dict[str, Any]]:
+    """Return the steps, with their losses if any. The last step also has the losses that no single step causes."""
+    documents: list[dict[str, Any]] = list(map(_to_step_document, result.steps))
+    by_name = {document["name"]: document for document in documents}
+    for loss in result.losses if documents else ():
+        by_name.get(loss.name, documents[-1]).setdefault("losses", []).append(loss)
+    return documents
+
+
+def confirm_plan(plan: DeployResult | ReleasesUnavailable, question: str) -> list[str]:
+    """Have the user confirm the losses of a valid plan, and return the warnings that were printed."""
+    effects = list_effects(plan.losses) if isinstance(plan, DeployResult) and not plan.problems else []
+    confirm(effects, question)
+    return effects
+
+
 def _to_step_document(step: ReleaseStep) -> dict[str, str]:
     return {"verb": step.verb.value, "kind": step.kind, "name": step.name, "text": step.text}
 
 
-def roll_back(context: Context, name: str, number: int | None, plan: bool, wait: WaitOptions) -> None:
+def roll_back(
+    context: Context, name: str, number: int | None, plan: bool, wait: WaitOptions, *, is_confirmed: bool = False
+) -> None:
     """Return a stack to an earlier release, and wait until it is running."""
     services = [view.service for view in context.ask(ListServices())]
-    result = context.ask(RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0))
+    request, shown = RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0), list[str]()
+    if not (plan or is_confirmed) and is_interactive():
+        shown = confirm_plan(context.ask(evolve(request, plan_only=True)), f"Roll back {name} anyway?")
+    result = context.ask(request)
+    result = evolve(result, warnings=omit_shown(result.warnings, shown))
     if not result.problems and not context.quiet:
         output.note(f"{name}: {'the rollback would restore' if plan else 'restoring'} release {result.restores}")
     show_plan(context, result)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, fetch_volumes_with_policy, report_ended_backups
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.losses import fetch_effects, fetch_preview, omit_shown
 from swarm.commands.common.progress import WaitOptions, wait_for_service
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
 from swarm.commands.compose.source.files import ComposeFile
@@ -34,9 +36,12 @@ from swarm.model.states import FileKind
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListServices, ListTasks, RemoveService
+from swarm.wire.messages.losses import (
+    PreviewServiceRemoval,
+)
 from swarm.wire.messages.networks import ListNetworks, RemoveNetworks
 from swarm.wire.messages.secrets import RemoveFiles
-from swarm.wire.messages.stacks import DeployResult, DeployStack, RemoveStack
+from swarm.wire.messages.stacks import DeployResult, DeployStack, ListReleases, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes
 
 
@@ -49,6 +54,7 @@ class DeployOptions:
     build: bool = False
     env_files: tuple[str, ...] = ()
     on_failure: FailurePolicy = FailurePolicy.AUTO
+    is_confirmed: bool = False
 
 
 # --- reading files -------------------------------------------------------------------------------------------------
@@ -119,11 +125,15 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         timeout_s=wait.timeout_s or 0.0,
         supports_routes=True,
     )
+    shown: list[str] = []
+    if not (options.plan or options.is_confirmed) and is_interactive():
+        plan = releases.send_deploy(context, evolve(request, plan_only=True))
+        shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
     result = releases.send_deploy(context, request)
     if isinstance(result, releases.ReleasesUnavailable):
         result = _deploy_stepwise(context, declaration, options, result)
     else:
-        _show_plan(context, declaration, result)
+        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
 
@@ -227,7 +237,7 @@ def export(context: Context, name: str) -> None:
     context.show(tree, [spec.name for spec in services], lambda: output.write(dump_compose_yaml(tree)))
 
 
-def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
+def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_confirmed: bool = False) -> None:
     """Remove stacks. The services are removed first. The other objects that they used are removed once the last task
     has exited. Volumes are kept.
     """
@@ -241,6 +251,8 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
             exit_with_error(
                 text, hint="remove those services first, or detach them from these objects with `swarm svc update`"
             )
+    effects = [text for name, objects in inventories.items() for text in _describe_removal(context, name, objects)]
+    confirm(effects, f"Remove {', '.join(inventories)}?", is_confirmed=is_confirmed)
     # A running release would go on creating objects, so it is canceled before the objects are listed for removal.
     if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
         everything = fetch_inventory(context)
@@ -279,6 +291,16 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
         )
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
+
+
+def _describe_removal(context: Context, name: str, inventory: ClusterInventory) -> Iterator[str]:
+    """Yield what the removal of a stack leaves behind or deletes, apart from what its Compose file describes."""
+    services = tuple([view.service.spec.name for view in inventory.services])
+    yield from fetch_effects(context, PreviewServiceRemoval(services))
+    if secrets := [view.name for view in inventory.files if view.kind is FileKind.SECRET and not view.driver]:
+        yield f"removing stack {name} deletes its secrets, whose content cannot be read back: {', '.join(secrets)}"
+    if (count := len(fetch_preview(context, ListReleases(name)) or ())) > 1:
+        yield f"removing stack {name} deletes its history of {count} releases, so it can no longer be rolled back"
 
 
 def _remove_releases(context: Context, name: str, *, keeps_history: bool) -> bool:

@@ -9,7 +9,7 @@ import typer
 from swarm.commands.common import completion
 from swarm.commands.tree.backup_options import CaCert, EnvFile, KnownHosts, Password, SshKey, TargetUrl
 from swarm.commands.tree.decorators import add_option_group, pass_context, pass_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, now
+from swarm.commands.tree.options import GROUP_SETTINGS, Yes, now
 
 if TYPE_CHECKING:
     from swarm.commands.backups.connection import ConnectionOptions
@@ -126,11 +126,12 @@ def update(
         bool, typer.Option("--force", help="Write even if another cluster made the latest backup")
     ] = False,
     options: TargetOptions,
+    yes: Yes = False,
 ) -> None:
     """Update a target's credentials, address or schedules. New credentials are tested before they are stored."""
     from swarm.commands.backups import targets
 
-    targets.update_target(context, name, url, files, options, is_read_only=read_only, force=force)
+    targets.update_target(context, name, url, files, options, is_read_only=read_only, force=force, is_confirmed=yes)
 
 
 @app.command("backup")
@@ -197,8 +198,8 @@ def scan(
 
 @app.command("rm")
 @pass_context
-def rm(context: Context, name: TargetName) -> None:
+def rm(context: Context, name: TargetName, yes: Yes = False) -> None:
     """Remove a target that no volume uses. The backups in it are not deleted."""
     from swarm.commands.backups import targets
 
-    targets.remove_target(context, name)
+    targets.remove_target(context, name, is_confirmed=yes)

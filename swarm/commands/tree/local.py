@@ -27,6 +27,7 @@ from swarm.commands.tree.options import (
     Refuse,
     Socket,
     StateDir,
+    Yes,
     build_context,
     now,
 )
@@ -169,12 +170,13 @@ def leave(
     ] = False,
     socket: Socket = None,
     state_dir: StateDir = None,
+    yes: Yes = False,
 ) -> None:
     """Leave the cluster, stopping this node's tasks and erasing its state."""
     from swarm.commands.common.context import choose_socket
     from swarm.commands.local import stopping
 
-    stopping.leave(build_context(choose_socket(socket, state_dir)), force)
+    stopping.leave(build_context(choose_socket(socket, state_dir)), force, is_confirmed=yes)
 
 
 @app.command()
@@ -278,7 +280,9 @@ def replay(
 def backup(
     file: Annotated[str, typer.Argument(metavar="FILE", help="File to write the backup to")],
     passphrase: Passphrase = None,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Overwrite the file if it exists")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", "--yes", "-y", help="Overwrite the file if it exists")
+    ] = False,
     socket: Socket = None,
 ) -> None:
     """Back up the running cluster, including its keys, to a file.
@@ -340,6 +344,7 @@ def recover(
     log_level: LogLevel = "info",
     format: Format = "table",
     quiet: Quiet = False,
+    yes: Yes = False,
 ) -> None:
     """Rebuild a lost cluster, with its images and volumes, from a backup target.
 
@@ -354,7 +359,7 @@ def recover(
 
     options = evolve(options, log_level=log_level)
     connection = ConnectionOptions(env_file, ssh_key, known_hosts, cacert)
-    flags = recover.RecoverFlags(url, connection, password, at, read_only, not no_webhooks, cluster_only, detach)
+    flags = recover.RecoverFlags(url, connection, password, at, read_only, not no_webhooks, cluster_only, detach, yes)
     recover.recover(build_context(str(options.directory / SOCKET_NAME), format, quiet), options, flags, now())
 
 

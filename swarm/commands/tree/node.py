@@ -168,15 +168,16 @@ def node_rm(
     context: Context,
     names: Names,
     force: Annotated[bool, typer.Option("--force", "-f", help="Force removal, even if the node is ready")] = False,
+    yes: Yes = False,
 ) -> None:
     """Remove nodes from the cluster and revoke their certificates.
 
-    With --force, the cluster also abandons a node's volume data, without asking for confirmation. Services then start
+    With --force, the cluster also abandons a node's volume data, which the command lists first. Services then start
     from the newest copy, or keep waiting if there is none.
     """
     from swarm.commands.cluster import nodes
 
-    nodes.remove(context, names, force, now())
+    nodes.remove(context, names, force, now(), is_confirmed=yes)
 
 
 @app.command("fence")

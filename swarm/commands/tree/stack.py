@@ -21,6 +21,7 @@ from swarm.commands.tree.options import (
     Tail,
     Timeout,
     Timestamps,
+    Yes,
     build_context,
     build_wait_options,
     now,
@@ -91,6 +92,7 @@ def deploy(
         ),
     ] = False,
     build: Annotated[bool, typer.Option("--build", help="Build images with docker compose before deploying")] = False,
+    yes: Yes = False,
 ) -> None:
     """Deploy or update a stack from a Compose file and wait until it is running."""
     from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
@@ -101,7 +103,7 @@ def deploy(
         exit_with_usage_error(f"{name} is a file: use `swarm stack deploy -f {shlex.quote(name)} NAME`")
     resolve = parse_choice_flag("--resolve-image", stack.ResolveImagePolicy, resolve_image)
     policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
-    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy)
+    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
     stack.deploy(context.copy_with_message(message), name, file or (), options, wait)
 
 
@@ -132,11 +134,12 @@ def rollback(
     ] = None,
     plan: PlanOnly = False,
     message: ReleaseMessage = "",
+    yes: Yes = False,
 ) -> None:
     """Return a stack to an earlier release, without running its jobs again."""
     from swarm.commands.stacks import releases
 
-    releases.roll_back(context.copy_with_message(message), name, to, plan, wait)
+    releases.roll_back(context.copy_with_message(message), name, to, plan, wait, is_confirmed=yes)
 
 
 @app.command("ls")
@@ -194,11 +197,12 @@ def rm(
         list[str], typer.Argument(metavar="NAME...", help="Stack names", autocompletion=completion.stacks)
     ],
     timeout: Timeout = None,
+    yes: Yes = False,
 ) -> None:
     """Remove stacks with their networks, secrets and configs; volumes are kept."""
     from swarm.commands.stacks import stack
 
-    stack.remove(context, names, build_wait_options(False, timeout, context.quiet))
+    stack.remove(context, names, build_wait_options(False, timeout, context.quiet), is_confirmed=yes)
 
 
 @app.command("export")

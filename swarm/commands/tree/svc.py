@@ -22,6 +22,7 @@ from swarm.commands.tree.options import (
     Socket,
     Tail,
     Timestamps,
+    Yes,
     build_context,
     make_name_argument,
     make_names_argument,
@@ -73,11 +74,12 @@ def svc_update(
     message: Message = "",
     *,
     flags: dict[str, Any],
+    yes: Yes = False,
 ) -> None:
     """Update a service and wait until its tasks are updated."""
     from swarm.commands.services import services
 
-    services.update(context.copy_with_message(message), name, flags, command or (), plan, wait)
+    services.update(context.copy_with_message(message), name, flags, command or (), plan, wait, is_confirmed=yes)
 
 
 @app.command("scale")
@@ -109,11 +111,12 @@ def svc_rollback(
     name: Name,
     to: Annotated[int | None, typer.Option("--to", help="Revision number (default: the previous one)")] = None,
     message: Message = "",
+    yes: Yes = False,
 ) -> None:
     """Roll a service back to an earlier revision."""
     from swarm.commands.services import services
 
-    services.rollback(context.copy_with_message(message), name, to, wait)
+    services.rollback(context.copy_with_message(message), name, to, wait, is_confirmed=yes)
 
 
 @app.command("run")
@@ -136,11 +139,11 @@ def svc_runs(context: Context, name: Name) -> None:
 
 @app.command("rm")
 @pass_context
-def svc_rm(context: Context, wait: WaitOptions, names: Names) -> None:
+def svc_rm(context: Context, wait: WaitOptions, names: Names, yes: Yes = False) -> None:
     """Remove services and their tasks."""
     from swarm.commands.services import services
 
-    services.remove(context, names, wait)
+    services.remove(context, names, wait, is_confirmed=yes)
 
 
 @app.command("ls")

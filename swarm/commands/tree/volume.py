@@ -167,6 +167,7 @@ def create(
     handle: Handle = None,
     group: GroupOption = None,
     owner: Owner = None,
+    yes: Yes = False,
 ) -> None:
     """Create a volume before a service uses it. Without --home, it is created where its first task runs."""
     from swarm.commands.volumes import csi, local
@@ -188,7 +189,7 @@ def create(
     if csi.is_csi_request(driver, csi_options, wishes != local.VolumeOptions()):
         csi.create(context, name, driver or "", csi_options)
     else:
-        local.update(context, name, wishes, may_create=True)
+        local.update(context, name, wishes, may_create=True, is_confirmed=yes)
 
 
 @app.command("update")
@@ -206,6 +207,7 @@ def update(
     keep: Keep = None,
     no_backup: Annotated[bool, typer.Option("--no-backup", help="Stop backing up; existing backups are kept")] = False,
     availability: Availability = None,
+    yes: Yes = False,
 ) -> None:
     """Update a volume's copy and backup settings, or record where its data is after a manual move."""
     from swarm.commands.volumes import csi, local
@@ -216,7 +218,7 @@ def update(
     if availability is not None:
         csi.update(context, name, availability, wishes != local.VolumeOptions())
     else:
-        local.update(context, name, wishes)
+        local.update(context, name, wishes, is_confirmed=yes)
 
 
 @app.command("backup")
@@ -340,11 +342,12 @@ def export(
     ] = "",
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show progress")] = False,
     socket: Socket = None,
+    yes: Yes = False,
 ) -> None:
     """Write a consistent snapshot of a volume as a tar archive. Its tasks are paused only while the snapshot is taken."""
     from swarm.commands.volumes import archives
 
-    archives.export_volume(build_context(socket, quiet=quiet), name, output, node)
+    archives.export_volume(build_context(socket, quiet=quiet), name, output, node, is_confirmed=yes)
 
 
 @app.command("import")
@@ -400,7 +403,7 @@ def prune(
 
 @app.command("rm")
 @pass_context
-def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
+def rm(context: Context, names: VolumeNames, force: Force = False, yes: Yes = False) -> None:
     """Remove volumes that no service uses. Their data stays on the nodes, and their backups stay in the target.
 
     A later service uses that data if it can run on the same node, and otherwise starts empty. A driver deletes its
@@ -408,4 +411,4 @@ def rm(context: Context, names: VolumeNames, force: Force = False) -> None:
     """
     from swarm.commands.volumes import local
 
-    local.remove(context, names, force)
+    local.remove(context, names, force, is_confirmed=yes)

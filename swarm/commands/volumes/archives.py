@@ -32,9 +32,11 @@ LOGGED_PROGRESS_INTERVAL_S = 10.0
 """Seconds between lines with the byte count if stderr is not a terminal."""
 
 
-def export_volume(context: Context, name: str, path: str, node: str) -> None:
+def export_volume(context: Context, name: str, path: str, node: str, *, is_confirmed: bool = False) -> None:
     """Write a snapshot of the volume to a file, or to stdout if `path` is `-`."""
     spec = VolumeArchiveSpec(ArchiveAction.EXPORT, node=node)
+    if path != STDIO_ARCHIVE_PATH and os.path.isfile(path) and not is_stream_path(path) and os.path.getsize(path):
+        confirm([f"the export replaces the existing file {path}"], "Overwrite it?", is_confirmed=is_confirmed)
     try:
         with exit_on_error(), _open_output(path) as file, _open_session(context, name, spec) as session:
             while (item := session.receive()).exit_code is None:

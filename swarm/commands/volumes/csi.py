@@ -83,3 +83,13 @@ def update(context: Context, name: str, availability: str, has_local_options: bo
     chosen = parse_choice_flag("--availability", Availability, availability)
     view = context.ask(UpdateCsiVolume(name, chosen))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {chosen.name.lower()}"]))
+
+
+def describe_removal(volume: CsiVolume) -> list[str]:
+    """Describe the data that `volume rm` deletes. The driver deletes only a volume that it has created."""
+    spec = volume.spec
+    if spec.handle or volume.is_adopted or not volume.handle:
+        return []
+    return [
+        f"driver {spec.driver} deletes volume {spec.name} and all its data; --force removes only the cluster's record"
+    ]

@@ -8,6 +8,7 @@ from functools import partial
 from attrs import frozen
 
 from swarm.commands.common import listing, output
+from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
     Context,
     ExitCode,
@@ -17,6 +18,7 @@ from swarm.commands.common.context import (
     parse_duration_flag,
 )
 from swarm.commands.common.listing import Listing
+from swarm.commands.common.losses import fetch_effects
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes import csi
 from swarm.commands.volumes.backup_status import build_backup_fields, format_backup_column
@@ -27,6 +29,9 @@ from swarm.model.volumes.local import Volume, VolumeMoveFailure
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.wire.messages.control import ListServices
+from swarm.wire.messages.losses import (
+    PreviewVolumeRetention,
+)
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -187,7 +192,9 @@ class VolumeOptions:
     no_backup: bool = False
 
 
-def update(context: Context, name: str, options: VolumeOptions, *, may_create: bool = False) -> None:
+def update(
+    context: Context, name: str, options: VolumeOptions, *, may_create: bool = False, is_confirmed: bool = False
+) -> None:
     """Set a volume's primary nodes, its replication rule and its backup policy."""
     from swarm.commands.backups import volumes as backups  # `volume ls` does not need it
 
@@ -205,6 +212,9 @@ def update(context: Context, name: str, options: VolumeOptions, *, may_create: b
         exit_with_usage_error(
             "nothing to change: specify --home, --copies, --copy-every, --copy-max-age, --on-loss or --backup"
         )
+    if policy_request is not None and policy_request.keep is not None:
+        preview = PreviewVolumeRetention(name, policy_request.target, policy_request.keep)
+        confirm(fetch_effects(context, preview), "Delete these backups?", is_confirmed=is_confirmed)
     # Set the policy first, so that the likeliest error, an unknown target, occurs before anything has changed.
     if policy_request is not None:
         view = context.ask(policy_request)
@@ -321,8 +331,12 @@ def _describe_primary_switch(volume: Volume) -> str:
     return ", ".join(filter(None, ("marking the new primary", *errors)))
 
 
-def remove(context: Context, names: Sequence[str], force: bool = False) -> None:
+def remove(context: Context, names: Sequence[str], force: bool = False, *, is_confirmed: bool = False) -> None:
     """Remove the given volumes from the cluster atomically: either all of them or none."""
+    named = [] if force else [view for view in context.ask(ListVolumes()) if view.volume.name in names]
+    if not any(view.services for view in named):  # otherwise the leader refuses the removal
+        effects = [text for view in named if view.made is not None for text in csi.describe_removal(view.made)]
+        confirm(effects, "Delete permanently?", is_confirmed=is_confirmed)
     views = context.ask(RemoveVolumes(tuple(names), force))
     for view in [view for view in views if view.made is None]:
         for primary in view.homes:

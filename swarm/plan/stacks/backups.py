@@ -6,7 +6,7 @@ policy. A rollback, the removal of the stack and the removal of `x-backup` from 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
@@ -22,8 +22,8 @@ from swarm.model.volumes.mounts import (
     is_slot_in_volume_name,
 )
 from swarm.plan.backups.groups import describe_ended_backups, list_backup_groups
-from swarm.plan.backups.retention import format_retention, list_expired_backups
-from swarm.plan.formatting import format_list, pluralize
+from swarm.plan.backups.retention import format_retention
+from swarm.plan.losses.backups import ExpiredBackups, list_backup_losses, read_expired_backups
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX
 from swarm.plan.stacks.inventory import Inventory
@@ -106,29 +106,20 @@ class BackupCoverage:
 
     volumes: frozenset[str]
     """The volumes that are backed up, under their own policy or that of a volume that they are used with."""
-    expired: Mapping[str, frozenset[str]]
-    """The IDs of the backups that retention deletes, keyed by a description such as `pgdata in offsite`."""
+    expired: ExpiredBackups
 
 
 def read_backup_coverage(view: StoreView, now: Instant) -> Slices[BackupCoverage]:
     """Return which volumes are backed up, and which backups are no longer kept."""
-    volumes: set[str] = set()
-    expired: dict[str, frozenset[str]] = {}
-    for group in list_backup_groups(view) if view.backups.list_targets() else ():
-        volumes.update(group.names)
-        rules = [policy.keep for policy in group.policies]
-        backups = list_expired_backups(view, group.repository_id, rules, now, group.keeps_before)
-        expired[f"{format_list(group.names)} in {group.target}"] = frozenset([backup.id for backup in backups])
-        yield
-    return BackupCoverage(frozenset(volumes), expired)
+    groups = list_backup_groups(view) if view.backups.list_targets() else ()
+    volumes = frozenset([name for group in groups for name in group.names])
+    return BackupCoverage(volumes, (yield from read_expired_backups(view, now)))
 
 
 def describe_coverage_loss(
     before: BackupCoverage, after: BackupCoverage, steps: Sequence[ReleaseStep]
 ) -> Iterator[str]:
     """Yield a warning for the backups that a release deletes, and for the volumes whose backups end as a side effect."""
-    for subject, ids in after.expired.items():
-        if count := len(ids - before.expired.get(subject, frozenset())):
-            yield f"the new retention rule deletes {pluralize(count, 'existing backup')} of {subject}"
+    yield from (loss.text for loss in list_backup_losses(before.expired, after.expired))
     turned_off = {step.name for step in steps if step.kind == BACKUP_STEP_KIND}
     yield from map(describe_ended_backups, sorted(before.volumes - after.volumes - turned_off))

@@ -9,6 +9,7 @@ from attrs import frozen
 
 from swarm.model.objects import Service
 from swarm.model.stacks import Release, ReleaseStep
+from swarm.plan.losses.reports import DataLoss
 from swarm.plan.progress.reports import ServiceProgress
 
 
@@ -38,6 +39,8 @@ class DeployResult:
     """Services that the release does not wait for but the operator should: unchanged services that have not converged,
     and services outside the stack that receive a new secret or config.
     """
+    losses: tuple[DataLoss, ...] = ()
+    """The data that the change leaves behind, hides or deletes. `warnings` repeats the texts, for older clients."""
 
 
 @frozen

@@ -23,6 +23,8 @@ from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep,
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
+from swarm.plan.losses.backups import list_backup_losses
+from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.service_specs import drop_unusable_image_platforms
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
@@ -40,7 +42,7 @@ from swarm.plan.stacks.conflicts import (
     list_notes,
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
-from swarm.plan.stacks.inventory import Inventory, read_inventory
+from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
 from swarm.plan.stacks.reports import DeployResult, StackProblem
 from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
 from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
@@ -110,10 +112,8 @@ def propose_deploy(
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     user = find_author(scratch, NodeId(draft.author))
     inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
-    conflicts, warnings = (
-        find_conflicts(declaration, inventory),
-        [*find_empty_volume_warnings(declaration, inventory), *_find_creator_warnings(scratch, user, draft.stack)],
-    )
+    conflicts = find_conflicts(declaration, inventory)
+    warnings = list(_find_creator_warnings(scratch, user, draft.stack))
 
     def restore_or_report(spec: ServiceSpec, service: Service) -> ServiceSpec:
         try:
@@ -132,6 +132,9 @@ def propose_deploy(
     resolved = evolve(resolved, services=tuple(drop_unusable_image_platforms(scratch, it) for it in resolved.services))
     draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
+    if not any(loss.needs_confirmation for loss in proposal.result.losses):
+        # No node has a record of a stack that an earlier release removed, so only the volumes' names hint at a rename.
+        warnings += find_empty_volume_warnings(declaration, inventory)
     warnings += proposal.result.warnings
     notes = tuple(list_notes(declaration, inventory, prune))
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
@@ -187,9 +190,15 @@ def _validate(
     if scratch.stacks.get(draft.stack) is None:  # the steps are authorized with the stack's creator on record
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
+    obsolete = find_obsolete_services(declaration, inventory)
+    removed = {step.name for step in steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
+    losses = list_mount_losses(
+        scratch, declaration.services, obsolete, kept={it.spec.name for it in obsolete} - removed
+    )
     coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
-    warnings += describe_coverage_loss(coverage, (yield from read_backup_coverage(scratch, ctx.now)), steps)
+    new_coverage = yield from read_backup_coverage(scratch, ctx.now)
+    warnings += [*(loss.text for loss in losses), *describe_coverage_loss(coverage, new_coverage, steps)]
 
     # A running release is joined if it has nothing left to apply. Otherwise it would go on to deploy another version.
     running = scratch.stacks.get_running_release(draft.stack)
@@ -203,6 +212,7 @@ def _validate(
         tuple(dict.fromkeys(warnings)),
         restores=draft.restores,
         unfinished=tuple([service for service in inventory.services if service.spec.name in unwatched]),
+        losses=(*losses, *list_backup_losses(coverage.expired, new_coverage.expired)),
     )
     if problems:
         return Proposal(result)

@@ -18,6 +18,7 @@ from swarm.model.usage import TaskUsage
 from swarm.moved import add_released_names
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.ingress.reports import RouteStatus
+from swarm.plan.losses.reports import DataLoss
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.node import TaskLogLine
@@ -117,6 +118,8 @@ class ServiceWriteResult:
     """The planned effects, ordered by slot."""
     left_out: dict[str, int] = field(factory=dict)
     """The number of lines that were omitted from a long plan, by action (`start`, `stop`, `move` or `keep`)."""
+    losses: tuple[DataLoss, ...] = ()
+    """The data that the change leaves behind, hides or deletes. `warnings` repeats the texts, for older clients."""
 
 
 @wire_message("control.service.create", to="control", at=At.LEADER, roles=OPERATORS)

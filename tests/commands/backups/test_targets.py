@@ -166,10 +166,10 @@ def test_ls_and_inspect_show_failures(leader: Leader) -> None:
 
 def test_policy_flags_become_one_request(leader: Leader) -> None:
     view = VolumeView(Volume("db", backup=BackupPolicy("offsite", "", Retention(last=3))), ("w1",), ())
-    leader.run("volume create db --backup offsite --backup-schedule none --keep 3", view)
+    leader.run("volume create db --backup offsite --backup-schedule none --keep 3", (), view)
     assert leader.out == "db is on w1\ndb is backed up to offsite only on request, keeping 3\n"
     leader.run("volume update db --no-backup", VolumeView(Volume("db"), ("w1",), ()))
-    assert leader.requests == [
+    assert leader.requests[1:] == [
         api.SetBackupPolicy("db", "offsite", "", Retention(last=3), may_create=True),
         api.SetBackupPolicy("db", ""),
     ]

@@ -34,6 +34,7 @@ from swarm.wire.messages.control import (
     UpdateService,
 )
 from swarm.wire.messages.images import LookUpImage
+from swarm.wire.messages.losses import PreviewServiceRemoval
 from swarm.wire.messages.networks import CreateNetwork, CreateNetworkResult, ListNetworks, NetworkView, RemoveNetworks
 from swarm.wire.messages.secrets import (
     CreateFile,
@@ -44,7 +45,7 @@ from swarm.wire.messages.secrets import (
     UpdateFile,
     UpdateFileResult,
 )
-from swarm.wire.messages.stacks import DeployStack, RemoveStack
+from swarm.wire.messages.stacks import DeployStack, ListReleases, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 FILE = """
@@ -71,7 +72,7 @@ class Cluster(Context):
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         match request:
-            case DeployStack() | RemoveStack():
+            case DeployStack() | RemoveStack() | ListReleases() | PreviewServiceRemoval():
                 raise SwarmError(ErrorCode.INVALID, "no message 'stacks.deploy' is known here (swarm 0.1.0)")
             case ListServices():
                 return tuple([ServiceView(it, 1, 1) for it in self.services.values()])

@@ -105,7 +105,10 @@ def test_plan_counts_the_backups_that_a_shorter_retention_deletes() -> None:
     world.add_daily_backups(8)  # one has expired already
     plan = world.deploy(database(SHORT), plan_only=True)
     assert list_steps(plan) == ["update shop_data: keep 2d (was 7d)"]
-    assert plan.warnings == ("the new retention rule deletes 5 existing backups of shop_data in offsite",)
+    (loss,) = plan.losses
+    assert plan.warnings == (loss.text,) and loss.needs_confirmation
+    assert loss.text.startswith("the new retention rule deletes 5 existing backups of shop_data in offsite")
+    assert [day for day in range(8) if f" b{day} (" in loss.text] == [2, 3, 4, 5, 6]
     world.ship(database(VolumeBackup("shop_data", "")))
     assert world.deploy(database(SHORT), plan_only=True).warnings == ()  # a new policy deletes no earlier backup
 
@@ -125,7 +128,8 @@ def test_volume_that_loses_its_cover_is_named() -> None:
     world.ship(database(DAILY))
     world.ship(database(DAILY, volumes="shop_data shop_files"))
     for result in (world.deploy(database(DAILY), plan_only=True), world.roll_back_stack()):
-        assert [text.partition(":")[0] for text in result.warnings] == ["volume shop_files will no longer be backed up"]
+        others = [text for text in result.warnings if text not in {loss.text for loss in result.losses}]
+        assert [text.partition(":")[0] for text in others] == ["volume shop_files will no longer be backed up"]
 
 
 def test_unknown_target_is_refused_before_anything_changes() -> None:

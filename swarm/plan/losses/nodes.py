@@ -1,0 +1,30 @@
+"""Lists the data that the cluster gives up with a node, apart from the volumes that have their only primary there. Pure."""
+
+from __future__ import annotations
+
+from swarm.model.ids import NodeId
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.plan.losses.locations import locate_record
+from swarm.plan.losses.reports import DataLoss, LossKind, limit_losses
+
+
+def list_node_losses(view: StoreView, node_id: NodeId) -> tuple[DataLoss, ...]:
+    """Return the host paths, anonymous volumes and per-node volumes in which services have data on this node."""
+    node, losses = format_node_name(view, node_id), list[DataLoss]()
+    for record in view.data_mounts.list_for_node(node_id):
+        volume = view.volumes.get_by_name(record.source)
+        is_tracked = volume is not None and volume.homes and (len(volume.homes) == 1 or node_id not in volume.nodes)
+        is_needed = record.is_essential or (not record.is_anonymous and view.get_service_by_name(record.service_name))
+        if (
+            record.has_data
+            and is_needed
+            and not (is_tracked or record.is_shared or record.is_read_only or record.is_disposable)
+        ):
+            content = record.content.description if record.is_database else "data"
+            text = (
+                f"removing {node} abandons {content} of service {record.service_name} in {locate_record(record)}, "
+                f"mounted at {record.target}; a task on another node starts without it"
+            )
+            losses.append(DataLoss(LossKind.LEFT_BEHIND, node, text))
+    return limit_losses(losses)

@@ -1,0 +1,42 @@
+"""Defines the report of a loss. It is sent to clients as is, so new fields must be added at the end and have defaults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+
+from attrs import evolve, frozen
+
+LOSSES_LISTED_MAX = 20
+"""The maximum number of losses in one reply, chosen so that they fit on a screen."""
+
+
+class LossKind(StrEnum):
+    """What happens to the data."""
+
+    LEFT_BEHIND = "left-behind"
+    """The data stays on its node, and the service no longer mounts it."""
+    HIDDEN = "hidden"
+    """The service no longer finds the data at its path, because another mount covers it or the mount point changes."""
+    DELETED = "deleted"
+
+
+@frozen
+class DataLoss:
+    """Data that a change takes away from a service or from the cluster."""
+
+    kind: LossKind
+    name: str
+    """The name of the service, volume, backup target or node whose change causes the loss."""
+    text: str
+    """A description of the data, its fate, and the remedy."""
+    needs_confirmation: bool = True
+    """False if nothing is deleted and no service starts empty, as when a rollback returns to other data."""
+
+
+def limit_losses(losses: Iterable[DataLoss]) -> tuple[DataLoss, ...]:
+    """Return the distinct losses, those that need a confirmation first. A long list ends with a count of the rest."""
+    ordered = sorted(dict.fromkeys(losses), key=lambda loss: not loss.needs_confirmation)
+    if rest := ordered[LOSSES_LISTED_MAX:]:
+        ordered[LOSSES_LISTED_MAX:] = [evolve(rest[0], text=f"and {len(rest)} more")]
+    return tuple(ordered)
