@@ -66,6 +66,7 @@ from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume as Volume
 from swarm.model.volumes.local import VolumeMove as VolumeMove
 from swarm.model.volumes.local import VolumePrimary as VolumePrimary
+from swarm.model.volumes.writers import WriterConflict
 
 
 @frozen(weakref_slot=False)
@@ -127,6 +128,8 @@ class TaskStatus:
     """Mount points of the anonymous volumes that the image declares with `VOLUME`. Reported once the task runs."""
     prefetch: PrefetchResult | None = None
     """The node's answer to the task's `prefetch` request."""
+    writer_conflict: WriterConflict | None = field(default=None, metadata=ungated("`error` gives the same reason"))
+    """The other writer that a STARTING task is waiting for."""
 
 
 INITIAL_TASK_STATUS = TaskStatus()

@@ -33,6 +33,7 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import PortStatus
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, NodeDescription, Platform, Resources
 from swarm.model.states import PublishMode
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.moved import add_released_names
 from swarm.ports.clock import Clock, SystemClock
 from swarm.testing.doubles.bridges import SimulatedBridges
@@ -76,6 +77,10 @@ class SimulatedMachine:
     """Whether the runtime is stopped, so that it does not respond and runs nothing."""
     on_start: Callable[[SimulatedMachine, SimulatedTask], None] = lambda machine, task: None
     """A callback that runs for each task that starts."""
+    databases: dict[str, tuple[DirectoryContent, float]] = field(factory=dict, kw_only=True)
+    """The database at each path that a server has mounted, with the trio time of its creation. See `sim/writers.py`."""
+    read_volume: Callable[[str], DirectoryContent] | None = field(default=None, kw_only=True)
+    """A function that returns a volume's content, if the host has a volume disk. It overrides `databases`."""
 
     def task(self, workload: Workload) -> SimulatedTask:
         """Return the task for this workload, creating it if necessary."""

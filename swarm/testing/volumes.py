@@ -22,6 +22,7 @@ from attrs import define, field
 
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.ports.entropy import Entropy
 from swarm.ports.volumes.storage import VolumeStorage
 from swarm.ports.volumes.tree_copy import TreeCopyError
@@ -30,7 +31,8 @@ from swarm.testing.sim.images import EngineHooks
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import DaemonIncarnation
 from swarm.testing.sim.volume_directories import VolumeDirectories
-from swarm.testing.sim.volume_disk import ContainerMount, ProcedureInterrupted, VolumeDisk
+from swarm.testing.sim.volume_disk import ContainerMount, ProcedureInterrupted, SimDirectory, VolumeDisk
+from swarm.testing.sim.writers import DATABASE_CREATION_S, describe_writer
 from swarm.testing.sim_node import SimNode
 from swarm.testing.tasks import SimulatedTask
 from swarm.testing.volume_transfer import SimTransfer
@@ -109,6 +111,7 @@ class SimVolumes:
             self.rules.disks.append(disk)
         disk.machine = machine
         machine.volumes = partial(SimVolumeAccess, self, disk)
+        machine.tasks.read_volume = disk.read_content
         machine.restic.directories = VolumeDirectories(disk)
         machine.on_power_off = partial(self._simulate_power_loss, disk)
 
@@ -135,6 +138,16 @@ class SimVolumes:
         for name in list_mounted_volumes(work.spec, work.slot):
             disk.mounts.append(ContainerMount(work.name, name, lambda: task.is_running, work.service_id))
             self.rules.start(task, disk, name, disk.mount(name))
+        if (writer := describe_writer(task)) is not None and writer.program.server is not None:
+            trees = [tree for directory in writer.directories if (tree := disk.find_mounted(directory.source))]
+            self.world.start_soon(self._create_database, task, writer.program.server, trees)
+
+    async def _create_database(
+        self, task: SimulatedTask, database: DirectoryContent, trees: list[SimDirectory]
+    ) -> None:
+        await trio.sleep(DATABASE_CREATION_S)
+        for tree in trees if task.is_running else ():
+            tree.database = database
 
     async def _run_volume_write_loop(self) -> None:
         while True:

@@ -58,6 +58,11 @@ async def stat_container_path(engine: RawEngineClient, container: str, path: str
     return FileStat(stat["name"], is_directory, stat["linkTarget"])
 
 
+async def has_container_path(engine: RawEngineClient, container: str, path: str) -> bool:
+    """Return True if a path exists in a container."""
+    return await _fetch_path_stat(engine, container, path) is not None
+
+
 async def resolve_visible_path(
     engine: RawEngineClient, container: str, mounts: ContainerMounts, path: str, *, is_written: bool = False
 ) -> PurePosixPath:

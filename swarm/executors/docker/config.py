@@ -7,7 +7,9 @@ Mistakes that the engine would ignore or report poorly are rejected here with a 
 from __future__ import annotations
 
 import math
+from posixpath import normpath
 from typing import TypeAlias
+from urllib.parse import urlencode
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker.gpus import DeviceRequest, plan_device_access
@@ -51,6 +53,8 @@ LABEL_STACK = "swarm.stack"
 """The label that holds the stack name of a confined container, for use in name resolution. Unlike Docker's stack label,
 this label cannot be set by a deployer.
 """
+LABEL_WRITERS = "swarm.writers"
+"""The label that holds the `writers` settings of a container's mounts by mount point, encoded like a URL's query."""
 LABEL_INHERITED_VOLUMES = "swarm.volumes"
 """The label that lists the volumes that a container inherited from the container it replaced, separated by commas.
 These volumes are deleted with the container.
@@ -163,6 +167,8 @@ def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
     }
     if workload.spec.confinement is not None:
         task_labels[LABEL_STACK] = find_stack(workload.spec)
+    if settings := {normpath(mount.target): mount.writers for mount in spec.mounts if mount.writers}:
+        task_labels[LABEL_WRITERS] = urlencode(settings, safe="/")
     docker_labels = {  # Docker Swarm tools look for these: dashboards, log shippers, Portainer's agent
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": workload.task_id,

@@ -2,7 +2,7 @@
 
 The container is looked up by its name, which is the task's name, and is reinspected before each decision unless nothing
 has changed since the last inspection. To avoid missing a change, `_observe_container` subscribes to the next change before it
-inspects the container. Starting a container costs three calls (create, start, inspect) plus a listing that the
+inspects the container. Starting a container costs four calls (create, inspect, start, inspect) plus a listing that the
 service's new tasks share. Stopping one costs two calls (kill, inspect), and removing it costs one.
 
 Once the container may be running, the engine's refusal to inspect, stop, or remove it is treated as temporary, and the
@@ -36,7 +36,6 @@ from swarm.executors.docker.api_socket import build_symlink_archive, substitute_
 from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
 from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
 from swarm.executors.docker.config import (
-    LABEL_CLUSTER_ID,
     get_stack_network_name,
     get_stop_grace_s,
     list_host_ports,
@@ -44,7 +43,6 @@ from swarm.executors.docker.config import (
 from swarm.executors.docker.connection.engine import EngineRefused
 from swarm.executors.docker.container_attach import attach_container
 from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
-from swarm.executors.docker.foreign_writers import check_no_foreign_writer
 from swarm.executors.docker.hidden_mounts import parse_container_mounts
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
@@ -161,7 +159,8 @@ class DockerController:
         if container_to_start:
             await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
             await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
-            await self._start_container(container_to_start)
+            async with self._services.writer_gate.admit(self._workload, self._spec, container_to_start):
+                await self._start_container(container_to_start)
         seen = await self._observe_container()
         if seen.found is not None and has_health_check(seen.found):
             await self._wait_until_healthy()
@@ -169,8 +168,6 @@ class DockerController:
         return self._build_running_status(seen.found)
 
     async def _start_container(self, container: str) -> None:
-        cluster = self._services.labels.get(LABEL_CLUSTER_ID, "")
-        await check_no_foreign_writer(self._engine, self._workload, self._spec, container, cluster)
         if self._socket_symlinks:
             archive = build_symlink_archive(self._socket_symlinks, self._api_socket_name)
             await self._engine.call(lambda api: api.put_archive(container, "/", archive))

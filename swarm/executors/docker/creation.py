@@ -16,6 +16,7 @@ from swarm.executors.base import ExecutorError, LogOptions, TemporaryError, Work
 from swarm.executors.capabilities import SharedImage
 from swarm.executors.docker.cluster_networks.networks import DockerNetworks
 from swarm.executors.docker.config import (
+    LABEL_CLUSTER_ID,
     LABEL_TASK_ID,
     JsonObject,
     build_container_config,
@@ -43,6 +44,7 @@ from swarm.executors.docker.task_volumes import (
     find_inherited_volumes,
 )
 from swarm.executors.docker.volume_owners import initialize_volume_directories
+from swarm.executors.docker.writer_gate import WriterGate
 from swarm.executors.files import apply_file_permissions
 from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
@@ -86,6 +88,11 @@ class ControllerDependencies:
     """
     api_socket: str = ""
     """The path of the node's Docker API socket, which replaces the engine's socket in containers. See `api_socket.py`."""
+    writer_gate: WriterGate = field(init=False)
+
+    @writer_gate.default
+    def _create_writer_gate(self) -> WriterGate:
+        return WriterGate(self.engine, self.labels.get(LABEL_CLUSTER_ID, ""))
 
 
 class TaskContainer:

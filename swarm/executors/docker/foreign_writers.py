@@ -3,24 +3,29 @@ volume would corrupt it.
 
 A foreign container is one that was started by Docker Swarm, Compose, `docker run`, or another cluster. If a foreign
 container, such as a backup, started while the service was already running on this node, the sharing is assumed to be
-intentional. Such a container does not block the service's next task either.
+intentional. Such a container does not block the service's next task either, unless it runs the same server, which
+`writer_gate.py` checks next.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from posixpath import normpath
 from shlex import quote
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from swarm.executors.base import TemporaryError, Workload
+from swarm.executors.base import Workload
 from swarm.executors.docker.config import LABEL_CLUSTER_ID, LABEL_NODE_ID, LABEL_SERVICE_ID, LABEL_SERVICE_NAME
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.inspection import CREATED_STATE, is_running
 from swarm.executors.docker.removal import treat_refusals_as_temporary
+from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.labels import SHARED_DATA_LABEL
 from swarm.model.specs import ContainerSpec
+from swarm.model.states import Writers
 from swarm.model.volumes.mounts import is_data_path, is_writable_data_mount
+from swarm.model.volumes.writers import WriterConflict, WriterConflictKind, resolve_writers
 from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
@@ -88,31 +93,42 @@ def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
 async def check_no_foreign_writer(
     engine: Engine, workload: Workload, spec: ContainerSpec, container: str, cluster_id: str
 ) -> None:
-    """Raise `TemporaryError` if a container that this cluster does not manage is writing to data that the task's
+    """Raise `WaitsForWriter` if a container that this cluster does not manage is writing to data that the task's
     container would also write to.
     """
-    if (
-        not any(map(is_writable_data_mount, spec.mounts))
-        or spec.labels.get(SHARED_DATA_LABEL, "false").lower() != "false"
-    ):
+    guarded = {
+        normpath(mount.target)
+        for mount in spec.mounts
+        if is_writable_data_mount(mount) and resolve_writers(mount, spec) is not Writers.MANY
+    }
+    if not guarded:
         return
-    find = partial(_describe_write_conflict, container=container, service_id=workload.service_id, cluster_id=cluster_id)
+    find = partial(
+        _describe_write_conflict,
+        container=container,
+        targets=guarded,
+        service_id=workload.service_id,
+        cluster_id=cluster_id,
+    )
     with treat_refusals_as_temporary():
         conflict = await engine.call(find, is_read=True)
     if conflict:
-        raise TemporaryError(conflict)
+        raise WaitsForWriter(conflict, WriterConflict(WriterConflictKind.WAITS_FOR_FOREIGN_CONTAINER))
 
 
-def _describe_write_conflict(api: APIClient, container: str, service_id: str, cluster_id: str) -> str:
+def _describe_write_conflict(
+    api: APIClient, container: str, targets: Collection[str], service_id: str, cluster_id: str
+) -> str:
     """Return a message that names the conflicting container, the data, and the remedy, or an empty string if there is
-    no conflict. This call blocks.
+    no conflict at the mount points `targets`. This call blocks.
     """
     inspect: Callable[[str], dict[str, Any]] = api.inspect_container
     foreign = [other for other in api.containers() if is_foreign_container(other.get("Labels") or {}, cluster_id)]
     if not any(find_writable_paths(other, {}) for other in foreign):
         return ""
     devices = _list_volume_devices(api)
-    writable_paths = find_writable_paths(inspect(container), devices)
+    mounts = [mount for mount in inspect(container).get("Mounts") or () if mount["Destination"] in targets]
+    writable_paths = find_writable_paths({"Mounts": mounts}, devices)
     earlier = api.containers(all=True, filters={"label": [f"{LABEL_SERVICE_ID}={service_id}"]})
     ran = [other for other in earlier if other["Id"] != container and other["State"] != CREATED_STATE]
     for other in foreign:

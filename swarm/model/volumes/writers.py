@@ -13,6 +13,8 @@ from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import Writers
 from swarm.model.volumes.contents import DirectoryContent
 
+MANY_WRITERS_HINT = "if both may write there, set writers=many on the mount (x-writers in a Compose file)"
+
 
 class WriterConflictKind(StrEnum):
     """The ways in which a task can conflict with another writer on its node."""
@@ -21,8 +23,6 @@ class WriterConflictKind(StrEnum):
     """The task starts once the other task's container has ended."""
     WAITS_FOR_FOREIGN_CONTAINER = "waits-for-foreign-container"
     """The task starts once a container that this cluster does not manage has ended."""
-    RUNS_BESIDE_TASK = "runs-beside-task"
-    """Both tasks are running, because they started before the database was recognized. Neither is stopped."""
 
 
 @frozen(weakref_slot=False)
@@ -50,3 +50,13 @@ def resolve_writers(mount: Mount, spec: ContainerSpec) -> Writers:
 def is_exclusive(writers: Writers, content: DirectoryContent) -> bool:
     """Return True if a directory allows only one server at a time. The user's setting always wins."""
     return content.is_database if writers is Writers.AUTO else writers is Writers.ONE
+
+
+def describe_exclusive_source(source: str, content: DirectoryContent) -> str:
+    """Return a clause that says why an exclusive volume or host path allows only one server."""
+    name = source if source.startswith("/") else f"volume {source}"
+    return (
+        f"{name} holds {content.description}, which allows one server"
+        if content.is_database
+        else f"{name} has writers=one"
+    )

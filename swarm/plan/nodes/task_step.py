@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 from swarm.model.ids import Instant
 from swarm.model.objects import PortStatus, TaskAddress, TaskStatus
 from swarm.model.states import TaskState
+from swarm.model.volumes.writers import WriterConflict
 
 
 class TaskOperation(StrEnum):
@@ -84,7 +85,9 @@ def advance_status(status: TaskStatus, new_state: TaskState, now: Instant) -> Ta
     """Return the status after a successful step, with any error from earlier attempts cleared."""
     assert new_state >= status.state, f"a task's state must not go back from {status.state.name} to {new_state.name}"
     return _set_timestamp_if_changed(
-        status, evolve(status, state=new_state, message=_STATUS_MESSAGES.get(new_state, ""), error=""), now
+        status,
+        evolve(status, state=new_state, message=_STATUS_MESSAGES.get(new_state, ""), error="", writer_conflict=None),
+        now,
     )
 
 
@@ -146,7 +149,15 @@ def mark_failed(status: TaskStatus, error: str, now: Instant, code: int | None =
 
 def mark_retrying(status: TaskStatus, error: str, now: Instant) -> TaskStatus:
     """Return the status after a step failed and will be retried. The state is unchanged, and the error explains the delay."""
-    return _set_timestamp_if_changed(status, evolve(status, error=error), now)
+    return _set_timestamp_if_changed(status, evolve(status, error=error, writer_conflict=None), now)
+
+
+def mark_waiting_for_writer(status: TaskStatus, text: str, conflict: WriterConflict | None, now: Instant) -> TaskStatus:
+    """Return the status of a task that waits for another writer. Without a conflict, the wait is short and no error."""
+    message, error = (_STATUS_MESSAGES[TaskState.STARTING], text) if conflict else (text, "")
+    return _set_timestamp_if_changed(
+        status, evolve(status, message=message, error=error, writer_conflict=conflict), now
+    )
 
 
 def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
@@ -157,7 +168,7 @@ def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
 def _make_failure_status(status: TaskStatus, error: str) -> TaskStatus:
     if status.state < TaskState.STARTING:
         return evolve(status, state=TaskState.REJECTED, message="cannot run here", error=error)
-    return evolve(status, state=TaskState.FAILED, message="failed", error=error)
+    return evolve(status, state=TaskState.FAILED, message="failed", error=error, writer_conflict=None)
 
 
 def _set_timestamp_if_changed(old_status: TaskStatus, new_status: TaskStatus, now: Instant) -> TaskStatus:

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from itertools import islice
+from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -24,6 +25,8 @@ from swarm.model.volumes.contents import (
     recognize_database,
 )
 from swarm.ports import threads
+
+T = TypeVar("T")
 
 DIRECTORIES_MAX = 200
 """The number of directories that one scan lists. It goes level by level, and databases are near the top."""
@@ -94,7 +97,14 @@ class ContentScanner:
 
     async def scan(self, root: str, subpath: str = "") -> DirectoryContent:
         """Return the content of `subpath` within `root`, or UNKNOWN if it cannot be read in time."""
+        return await self._run(root, lambda: self._scan(root, subpath), DirectoryContent.UNKNOWN)
+
+    async def resolve(self, path: str) -> str:
+        """Return a path on the host without symbolic links, as far as they can be read in time."""
+        return await self._run(path, lambda: os.path.realpath(path), path)
+
+    async def _run(self, root: str, read: Callable[[], T], default: T) -> T:
         limiter = self._limiters.setdefault(root, trio.CapacityLimiter(1))
         with trio.move_on_after(SCAN_TIMEOUT_S):
-            return await threads.run_sync(self._scan, root, subpath, abandon_on_cancel=True, limiter=limiter)
-        return DirectoryContent.UNKNOWN
+            return await threads.run_sync(read, abandon_on_cancel=True, limiter=limiter)
+        return default

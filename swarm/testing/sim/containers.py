@@ -21,6 +21,8 @@ from swarm.moved import add_released_names
 from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine
 from swarm.testing.sim.machine import SimMachine, simulated_executors
+from swarm.testing.sim.writers import admit_container
+from swarm.testing.tasks import SimulatedTask
 
 CONTAINER_RUNTIME_KIND = "docker"
 FIRST_ADDRESS_INDEX = 2
@@ -49,6 +51,10 @@ class SimulatedContainerController(SimulatedController):
             task.addresses = tuple(self._allocate_address(network) for network in self._workload.networks)
         address = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
         return evolve(running, addresses=task.addresses, published_at=address)
+
+    def _start_task(self, task: SimulatedTask) -> None:
+        admit_container(self._machine, task)
+        super()._start_task(task)
 
     def _allocate_address(self, network: NodeNetwork) -> TaskAddress:
         used = {

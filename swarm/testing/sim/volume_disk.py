@@ -17,6 +17,7 @@ from typing import TypeAlias
 from attrs import define, field
 
 from swarm.model.ids import NEVER, Instant
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.ports.volumes.storage import (
     DATA,
     REPLACED,
@@ -52,6 +53,8 @@ class SimDirectory:
     """The time of the last change, on the disk's logical clock."""
     written_at: Instant = NEVER
     renamed_ns: int = 0
+    database: DirectoryContent | None = None
+    """The database whose marker files the directory holds."""
 
     def has_exactly(self, writes: Writes) -> bool:
         """Return True if the directory currently contains exactly these writes."""
@@ -110,6 +113,13 @@ class VolumeDisk:
         """Return the directory that a container would mount, or None if it does not exist."""
         return self.find_directory(volume, DATA)
 
+    def read_content(self, volume: str) -> DirectoryContent:
+        """Return what a scan of the volume would find."""
+        tree = self.find_mounted(volume)
+        if tree is None:
+            return DirectoryContent.UNKNOWN
+        return tree.database or (DirectoryContent.FILES if tree.writes else DirectoryContent.EMPTY)
+
     def mount(self, volume: str) -> SimDirectory:
         """Return the directory for a starting container. Like the engine, create an empty one if it is missing."""
         return self._folders.setdefault(volume, _SimulatedVolumeFolder()).trees.setdefault(DATA, SimDirectory())
@@ -159,6 +169,7 @@ class VolumeDisk:
         tree = self._get_folder(volume).trees.setdefault(name, SimDirectory())
         tree.writes, tree.flushed = source.writes, tree.flushed & source.writes
         tree.changed_ns, tree.written_at = next(self._clock), source.written_at
+        tree.database = source.database
 
     def erase_volume(self, volume: str) -> None:
         """Delete a volume, as `docker volume rm` does."""

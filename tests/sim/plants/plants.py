@@ -44,6 +44,7 @@ from tests.sim.plants import (
     tasks,
     tunnels,
     workloads,
+    writers,
 )
 from tests.sim.plants import volumes as volume_plants
 from tests.sim.runner import VOLUMES, Setting
@@ -71,7 +72,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *tunnels.PLANTS, *scaling.PLANTS, *leases.PLANTS, *leases.WHILE_CUT_OFF, *leases.WITHOUT_GUARD,
         *rebalancing.PLANTS, *images.PLANTS, *ingress.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
-        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS,
+        *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS, *writers.PLANTS,
     )
 }  # fmt: skip
 
@@ -109,6 +110,7 @@ STORIES = {
     ),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in sidecars.PLANTS), sidecars.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in writers.PLANTS), writers.start_two_servers),
     "any-controller-will-do": drivers.one_node_local_disk,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "done-is-run-again": placement.drain_during_job,

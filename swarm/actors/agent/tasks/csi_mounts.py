@@ -190,7 +190,9 @@ class CsiMounter:
                 continue
             volume, paths = volumes[task_mount.source]
             directory = await self._mount_subpath(volume, paths, task_mount) if task_mount.subpath else paths.data
-            mounts.append(Mount(task_mount.target, directory, MountType.BIND, task_mount.read_only))
+            mounts.append(
+                Mount(task_mount.target, directory, MountType.BIND, task_mount.read_only, writers=task_mount.writers)
+            )
             directories.append(directory)
             if may_initialize_mount(volume, task_mount):
                 initial_owners[directory] = volume.spec.file_owner

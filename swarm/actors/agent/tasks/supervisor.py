@@ -30,6 +30,7 @@ from swarm.actors.agent.tasks.prefetch import prefetch_image
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.backoff import compute_backoff_delay_s
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
 from swarm.model.objects import TaskStatus
@@ -44,6 +45,7 @@ from swarm.plan.nodes.task_step import (
     clear_retry_error,
     mark_failed,
     mark_retrying,
+    mark_waiting_for_writer,
 )
 from swarm.runtime import Actor, Message, Turn, handles
 
@@ -249,8 +251,11 @@ class TaskActor(Actor):
         if self._run is not operation:
             return  # This operation was canceled, and the outcome of the newer one applies.
         self._run = None
-        self._is_waiting_for_volume = isinstance(outcome, NotAdmitted)
-        if isinstance(outcome, TemporaryError):
+        self._is_waiting_for_volume = isinstance(outcome, NotAdmitted | WaitsForWriter)
+        if isinstance(outcome, WaitsForWriter):
+            self._retries = self._retries + 1 if outcome.conflict else 1  # a head start is too short for a backoff
+            self.status = mark_waiting_for_writer(self.status, str(outcome), outcome.conflict, self._ports.clock.now())
+        elif isinstance(outcome, TemporaryError):
             self._retries += 1
             if not self._is_waiting_for_volume:
                 await self._ports.agent.tell(RuntimeFailed())

@@ -1,0 +1,96 @@
+"""Finds the directories that containers write to, and reads what they hold.
+
+One directory can be mounted in several ways: by a volume's name, by its path, through a symbolic link, as the device of
+a volume, or as a share under two names. `MountedDirectory.path` is the same for all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import PurePosixPath
+from posixpath import join
+from typing import Any
+
+from attrs import frozen
+
+from swarm.executors.docker.archives import has_container_path
+from swarm.executors.docker.connection.calls import RawEngineClient
+from swarm.executors.docker.connection.engine import Engine
+from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
+from swarm.ports.volumes.content_scan import ContentScanner
+
+PROBED_SUBDIRECTORIES = ("", "data", "pgdata")
+"""The places in a mount where the engine is asked for markers. It can look up a name, but cannot list a directory."""
+
+
+@frozen
+class MountedDirectory:
+    """The whole volume or host directory behind a writable mount."""
+
+    path: PurePosixPath
+    target: str
+    source: str
+    local_path: str
+    """The path at which this process may be able to read the directory."""
+    is_mounted_by_engine: bool = False
+    """Whether `local_path` is a mount point, which looks empty from outside of the engine's mount namespace."""
+
+
+class DirectoryReader:
+    """Identifies and reads the directories of one engine's containers."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._raw = RawEngineClient(engine.dial)
+        self._scanner = ContentScanner()
+        self._is_local = engine.address.startswith("unix://")
+
+    async def list_directories(self, container: Mapping[str, Any]) -> list[MountedDirectory]:
+        """Return the directories that a listed or inspected container can write to."""
+        return [
+            await self._identify(mount)
+            for mount in container.get("Mounts") or ()
+            if mount.get("RW", True) and mount.get("Type") in ("volume", "bind")
+        ]
+
+    async def _identify(self, mount: Mapping[str, Any]) -> MountedDirectory:
+        name, path, target = mount.get("Name") or "", mount.get("Source") or "", mount["Destination"]
+        if mount["Type"] == "bind":
+            return MountedDirectory(await self._resolve(path), target, path, path)
+        if (mount.get("Driver") or "local") != "local":
+            return MountedDirectory(PurePosixPath("plugin", name), target, name, path, is_mounted_by_engine=True)
+        volume = await self._engine.find("volume", name) or {}
+        options, path = volume.get("Options") or {}, volume.get("Mountpoint") or path or f"/{name}"
+        device, flags = options.get("device", ""), options.get("o", "").split(",")
+        if "bind" in flags or "rbind" in flags:
+            return MountedDirectory(await self._resolve(device), target, name, device)
+        if "/" not in device:
+            return MountedDirectory(await self._resolve(path), target, name, path, is_mounted_by_engine=bool(device))
+        host, _, export = device.partition("/")
+        host = next((flag.removeprefix("addr=") for flag in flags if flag.startswith("addr=")), host.rstrip(":"))
+        return MountedDirectory(PurePosixPath(f"share/{host}/{export}"), target, name, path, is_mounted_by_engine=True)
+
+    async def _resolve(self, path: str) -> PurePosixPath:
+        return PurePosixPath(await self._scanner.resolve(path) if self._is_local else path)
+
+    async def scan(self, directory: MountedDirectory, path: PurePosixPath) -> DirectoryContent:
+        """Return the content of `path`, which lies within `directory`, or UNKNOWN if this process cannot see it."""
+        if not self._is_local:
+            return DirectoryContent.UNKNOWN
+        content = await self._scanner.scan(directory.local_path, str(path.relative_to(directory.path)))
+        is_hidden = directory.is_mounted_by_engine and content is DirectoryContent.EMPTY
+        return DirectoryContent.UNKNOWN if is_hidden else content
+
+    async def probe(self, container: str, path: str) -> DirectoryContent:
+        """Ask the engine for the markers at a path in a container. Return the database, or UNKNOWN."""
+        for directory in (join(path, name) for name in PROBED_SUBDIRECTORIES):
+            for marker in DATABASE_MARKERS if await self._exists(container, directory) else ():
+                if await self._exists(container, join(directory, marker.names[0])):
+                    names = filter(None, (*marker.names, *marker.backup_names, marker.live_name))
+                    found = {name for name in names if await self._exists(container, join(directory, name))}
+                    if database := recognize_database(found):
+                        return database
+        return DirectoryContent.UNKNOWN
+
+    async def _exists(self, container: str, path: str) -> bool:
+        return await has_container_path(self._raw, container, path.rstrip("/"))

@@ -1,0 +1,66 @@
+"""Runs the start gate of `plan/nodes/one_writer.py` for simulated containers, and simulates their databases.
+
+A simulated image runs the program that it is named after. A well-known server, such as `postgres`, creates its database
+in each of its writable mounts shortly after it starts.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from pathlib import PurePosixPath
+
+import trio
+
+from swarm.executors.writer_waits import build_start_request, check_one_writer
+from swarm.model.specs import ContainerSpec
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.mounts import is_writable_data_mount
+from swarm.model.volumes.programs import parse_command_line, parse_program
+from swarm.model.volumes.writers import resolve_writers
+from swarm.plan.nodes.one_writer import Writer, WrittenDirectory, list_paths_to_scan
+from swarm.testing.executor import SimulatedMachine
+from swarm.testing.tasks import SimulatedTask
+
+DATABASE_CREATION_S = 0.5
+"""Seconds from a server's start until its marker files exist."""
+
+
+def describe_writer(task: SimulatedTask) -> Writer | None:
+    """Return the task as a writer, or None if it has no writable mounts. A volume's path is its name."""
+    workload, spec = task.workload, task.workload.spec.task.runtime
+    if not isinstance(spec, ContainerSpec) or not (mounts := list(filter(is_writable_data_mount, spec.mounts))):
+        return None
+    return Writer(
+        workload.name,
+        parse_command_line(spec.image, (*filter(None, spec.command), *spec.args), [parse_program(spec).image_name]),
+        tuple(
+            WrittenDirectory(
+                PurePosixPath(each.source, each.subpath), each.target, each.source, resolve_writers(each, spec)
+            )
+            for each in mounts
+        ),
+        workload.task_id,
+        workload.spec.name if workload.one_off is None else "",
+        age_s=None if task.started_at is None else trio.current_time() - task.started_at,
+    )
+
+
+def admit_container(machine: SimulatedMachine, task: SimulatedTask) -> None:
+    """Raise the errors of `check_one_writer` unless the task may start. The caller must start it without yielding."""
+    own = describe_writer(task)
+    if own is None:
+        return
+    others = [writer for other in machine.tasks.values() if other.is_running and (writer := describe_writer(other))]
+    request = build_start_request(task.workload, own, others)
+    check_one_writer(request, {path: read_content(machine, str(path)) for path in list_paths_to_scan(request)})
+    if (server := own.program.server) is not None:
+        for directory in own.directories:
+            machine.databases.setdefault(str(directory.path), (server, trio.current_time() + DATABASE_CREATION_S))
+
+
+def read_content(machine: SimulatedMachine, source: str) -> DirectoryContent:
+    """Return the content of a volume or a host path. Only the volumes of `testing/volumes.py` can be empty."""
+    if machine.read_volume is not None and not source.startswith("/"):
+        return machine.read_volume(source.partition("/")[0])
+    database, created_at = machine.databases.get(source, (DirectoryContent.FILES, inf))
+    return database if created_at <= trio.current_time() else DirectoryContent.FILES

@@ -1,0 +1,32 @@
+"""Tests that a second server waits on its node, and that the cluster says why."""
+
+from __future__ import annotations
+
+import trio
+
+from swarm.model.states import TaskState
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.writers import WriterConflict, WriterConflictKind
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.control import RemoveService
+from tests.sim.plants.writers import start_two_servers
+
+
+def test_second_server_waits_across_a_daemon_restart_and_then_takes_over() -> None:
+    async def story(world: World) -> None:
+        await start_two_servers(world)
+        await world.crash("m1", power=False)
+        world.start("m1")
+        await trio.sleep(30)
+        waiting, running = sorted(world.checkers.store.tasks(), key=lambda task: task.status.state)
+        assert (waiting.status.state, running.status.state) == (TaskState.STARTING, TaskState.RUNNING)
+        assert waiting.status.writer_conflict == WriterConflict(
+            WriterConflictKind.WAITS_FOR_TASK, running.id, "data", DirectoryContent.POSTGRESQL
+        )
+        assert running.id in waiting.status.error and "swarm svc rm" in waiting.status.error
+        await world.ask("m1", RemoveService(running.service_id))
+        await world.converge(20)
+        (task,) = world.checkers.store.tasks_of_service(waiting.service_id)
+        assert (task.id, task.status.writer_conflict, task.status.error) == (waiting.id, None, "")
+
+    assert run_world("1", story).violations == []
