@@ -1,0 +1,154 @@
+"""Upgrades two managers with real engines from the last release, while services share their data in every way it allows.
+
+The released program is taken from the repository's history.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarm.model.features import VERSION
+from swarm.testing.daemons import wait_until
+from tests.dataplane.lab import Lab, lab
+from tests.integration.test_networks import IMAGE
+
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "git", "unshare")]
+
+RELEASED_COMMIT = "b22a4de8"
+RELEASED_VERSION = 12
+IMAGE_WITH_VOLUME = "swarm-test-with-volume:1"
+SETTLE_S = 8
+"""Seconds that the nodes get to report their directories, and the leader to act on the reports."""
+FILES = "touch /data/upload; sleep 3600"
+DATABASE = (
+    "cd /data; mkdir -p base global pg_wal; echo 17 >PG_VERSION; touch postmaster.pid global/pg_control; sleep 3600"
+)
+
+
+def write_stack_file(directory: Path) -> int:
+    """Write `compose.yaml`, and return the number of its tasks."""
+
+    def make_service(script: str, source: object = "", node: str = "a", **deploy: object) -> dict[str, Any]:
+        placement = {"constraints": [f"node.hostname=={node}"]} if node else {"max_replicas_per_node": 1}
+        return {
+            "image": IMAGE if source else IMAGE_WITH_VOLUME,
+            "command": ["sh", "-c", script],
+            "init": True,
+            "volumes": [f"{source}:/data"] if source else [],
+            "deploy": {"replicas": 1, "placement": placement, **deploy},
+        }
+
+    (directory / "bound").mkdir()
+    services = {
+        "web": make_service(FILES, "media"),
+        "worker": make_service(FILES, "media"),
+        "db": make_service(DATABASE, "db", "b"),
+        "sidecar": make_service(FILES, "db", "b"),
+        "twins": make_service(DATABASE, "twins", replicas=2),
+        "split": make_service(DATABASE, "split", "", replicas=2),
+        "eager": make_service(DATABASE, "eager", "b", update_config={"order": "start-first"}),
+        "bound": make_service(DATABASE, directory / "bound", replicas=2),
+        "unnamed": make_service(DATABASE, "", "", replicas=2),
+    }
+    volumes = {name: {} for name in ("media", "db", "twins", "split", "eager")}
+    (directory / "compose.yaml").write_text(json.dumps({"services": services, "volumes": volumes}))
+    return sum(service["deploy"]["replicas"] for service in services.values())
+
+
+@pytest.fixture
+def release(tmp_path: Path) -> Path:
+    """A directory with the released `swarm` package."""
+    root = Path(__file__).parents[2]
+    archive = subprocess.run(["git", "archive", RELEASED_COMMIT, "swarm"], cwd=root, capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"this checkout lacks the commit {RELEASED_COMMIT}")
+    (tmp_path / "release").mkdir()
+    subprocess.run(["tar", "-x"], cwd=tmp_path / "release", input=archive.stdout, check=True)
+    return tmp_path / "release"
+
+
+@contextmanager
+def use_release(release: Path) -> Iterator[None]:
+    """Make `Lab.start` and `Lab.run_on_host` run the released program."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(release))
+        patch.setenv("PYTHONSAFEPATH", "1")
+        yield
+
+
+def get_node(nodes: Lab, name: str) -> Any:
+    return nodes.json("node", "inspect", name, node=name)[0]
+
+
+def restart(nodes: Lab, name: str, version: int) -> None:
+    nodes.run("stop", node=name)
+    nodes.start(name)
+    wait_until(lambda: get_node(nodes, name)["node"]["description"]["version"] == version, f"{name} has registered")
+
+
+def list_containers(nodes: Lab) -> list[str]:
+    """Return the name, state and start time of every container, including those that have stopped."""
+    lines = []
+    for machine in nodes.on.values():
+        ids = machine.docker("ps", "--all", "--quiet", "--filter", "label=swarm.service.name").split()
+        lines += machine.docker(
+            "inspect", "--format", "{{.Name}} {{.State.Status}} {{.State.StartedAt}}", *ids
+        ).splitlines()
+    return sorted(lines)
+
+
+def test_upgrade_restarts_no_task(release: Path, tmp_path: Path, image_builder: Callable[[Any], str]) -> None:
+    task_count = write_stack_file(tmp_path)
+    with lab(names=(), spares=("a", "b")) as nodes:
+
+        def deploy() -> None:
+            options = ("-f", str(tmp_path / "compose.yaml"), "--resolve-image", "never", "--timeout", "120s")
+            socket = {"SWARM_SOCKET": nodes.cluster.socket("a")}
+            print(nodes.run_on_host("a", "stack", "deploy", "shop", *options, environment=socket))
+
+        def observe() -> tuple[list[str], dict[str, str]]:
+            tasks = [view["task"] for view in nodes.json("stack", "ps", "shop")]
+            return list_containers(nodes), {task["id"]: task["desired"] for task in tasks}
+
+        def check_unchanged() -> None:
+            time.sleep(SETTLE_S)
+            assert observe() == before
+            deploy()
+            assert observe() == before
+
+        for machine in nodes.on.values():
+            machine.start()
+            image_builder(machine.engine.api)
+            container = machine.docker("create", IMAGE, "true").strip()
+            machine.docker("commit", "--change", "VOLUME /data", container, IMAGE_WITH_VOLUME)
+        with use_release(release):
+            nodes.start("a")
+            nodes.start("b")
+            deploy()
+        before = observe()
+        assert [line.split()[1] for line in before[0]] == ["running"] * task_count
+
+        # A new leader stores nothing that the old follower cannot read.
+        restart(nodes, "a", VERSION)
+        with use_release(release):
+            wait_until(lambda: get_node(nodes, "a")["leader"] or restart(nodes, "b", RELEASED_VERSION), "a leads")
+        check_unchanged()
+
+        # Until the last manager is upgraded, the release can still open an upgraded node's files.
+        with use_release(release):
+            restart(nodes, "a", RELEASED_VERSION)
+            check_unchanged()
+
+        restart(nodes, "a", VERSION)
+        restart(nodes, "b", VERSION)
+        check_unchanged()
+        for name in nodes.on:
+            assert "Traceback" not in nodes.cluster.log(name)
