@@ -112,7 +112,7 @@ def test_volume_move_is_canceled_by_moving_back_to_the_primary_node() -> None:
     assert move_volume(world.store, "pgdata", "w2", NOW, CountingIds()) == ()
     tasks = build_requests_by_node(world.store)
     assert [(task.volume, task.source) for task in tasks[_id(world, "w1")].tasks] == [("pgdata", "")]
-    assert _id(world, "w2") not in tasks, "others cannot connect to w1 yet"
+    assert not tasks[_id(world, "w2")].tasks, "others cannot connect to w1 yet"
     node = world.store.node(_id(world, "w1"))
     assert node is not None
     status, description = evolve(node.status, address="10.0.0.1"), evolve(node.description, images_port=4243)
